@@ -31,7 +31,7 @@ impl DiskSpace {
     #[must_use]
     pub fn with_inodes(self, inodes: Usage) -> Self {
         Self {
-            inodes: Some(inodes).filter(|inodes| inodes.limit > 0),
+            inodes: (inodes.limit > 0).then_some(inodes),
             ..self
         }
     }

@@ -58,8 +58,8 @@ impl Shared {
 
 #[derive(Default)]
 struct State {
-    /// The running operations and their start times, oldest first.
-    operations: BTreeMap<u64, (&'static str, Instant)>,
+    /// The running operations, oldest first.
+    operations: BTreeMap<u64, Running>,
     next_operation: u64,
     /// The latest measurement, if there is one.
     level: Option<DiskLevel>,
@@ -67,6 +67,20 @@ struct State {
     lacks_inodes: bool,
     /// The total size of all claims, in bytes.
     claimed: u64,
+}
+
+/// A disk operation that has not ended yet.
+#[derive(Clone, Copy)]
+struct Running {
+    operation: &'static str,
+    began: Instant,
+}
+
+/// The disk space that a group needs for a copy of its state.
+struct CopyNeed {
+    group: GroupId,
+    bytes: u64,
+    is_durable: bool,
 }
 
 /// The free space of a disk and its reserve, in bytes.
@@ -92,13 +106,21 @@ impl DiskLevel {
 
     /// Returns whether less than half of the reserve of bytes or of inodes is left.
     pub fn is_almost_full(self) -> bool {
-        self.free < self.reserve / 2 || self.has_fewer_inodes_than(|reserve| reserve / 2)
+        self.free < self.reserve / 2
+            || self
+                .inodes
+                .is_some_and(|inodes| inodes.free() < inode_reserve(inodes) / 2)
     }
 
-    /// Returns whether the free inodes are below the number that `needed` derives from their reserve.
-    fn has_fewer_inodes_than(self, needed: impl FnOnce(u64) -> u64) -> bool {
-        self.inodes
-            .is_some_and(|inodes| inodes.free() < needed(RESERVE_INODES.min(inodes.limit / 20)))
+    /// Returns whether too few inodes are free for writes. The margin is the same as for
+    /// [bytes](Self::needed).
+    fn lacks_inodes(self, is_low: bool) -> bool {
+        let Some(inodes) = self.inodes else {
+            return false;
+        };
+        let reserve = inode_reserve(inodes);
+        let margin = if is_low { reserve / 8 } else { 0 };
+        inodes.free() < reserve + margin
     }
 
     /// Returns the free space that writes need. Refused writes resume only at an eighth above the
@@ -124,6 +146,11 @@ impl DiskLevel {
         };
         bytes.saturating_add(margin).saturating_sub(self.free)
     }
+}
+
+/// Returns the number of free inodes below which new data is refused.
+fn inode_reserve(inodes: Usage) -> u64 {
+    RESERVE_INODES.min(inodes.limit / 20)
 }
 
 /// The free space that a file must leave.
@@ -216,22 +243,30 @@ impl DiskWatch {
                 CopyStage::Saving | CopyStage::Sending => 0,
             });
         }
+
         let mut needs = Vec::new();
         self.0.copies.for_each(&mut |group, copies| {
             let size = *copies.size();
             if size.is_durable && !size.is_refused && copies.is_active() {
                 level.free = level.free.saturating_add(size.of_snapshot());
             } else if size.space_to_copy() > 0 {
-                needs.push((group, size.space_to_copy(), size.is_durable));
+                needs.push(CopyNeed {
+                    group,
+                    bytes: size.space_to_copy(),
+                    is_durable: size.is_durable,
+                });
             }
         });
-        let missing = needs.into_iter().map(|(group, bytes, is_durable)| {
-            (
-                group,
-                level.missing_for(bytes, bytes, self.margin_for(is_durable)),
-            )
-        });
-        missing.filter(|&(_, bytes)| bytes > 0).collect()
+
+        let mut missing = BTreeMap::new();
+        for need in needs {
+            let margin = self.margin_for(need.is_durable);
+            let bytes = level.missing_for(need.bytes, need.bytes, margin);
+            if bytes > 0 {
+                missing.insert(need.group, bytes);
+            }
+        }
+        missing
     }
 
     /// Estimates the memory in bytes that the snapshots of the [state machines](crate::Machine) on this disk
@@ -256,9 +291,10 @@ impl DiskWatch {
     /// The snapshot of a durable state releases no space, so it must not make the disk low. On a disk
     /// that is low anyway, a backup or a move to another node may be the way out.
     pub(crate) fn margin_for(&self, is_durable: bool) -> Margin {
-        match is_durable && !self.is_low() {
-            true => Margin::Reserve,
-            false => Margin::HalfReserve,
+        if is_durable && !self.is_low() {
+            Margin::Reserve
+        } else {
+            Margin::HalfReserve
         }
     }
 
@@ -279,9 +315,17 @@ impl DiskWatch {
         let mut state = lock(&self.0.state);
         let number = state.next_operation;
         state.next_operation += 1;
-        state.operations.insert(number, (operation, Instant::now()));
-        let disk = self.clone();
-        DiskOperation { disk, number }
+        state.operations.insert(
+            number,
+            Running {
+                operation,
+                began: Instant::now(),
+            },
+        );
+        DiskOperation {
+            disk: self.clone(),
+            number,
+        }
     }
 
     /// Returns whether the disk is low on bytes or on inodes, so that new data is refused.
@@ -344,9 +388,11 @@ impl DiskWatch {
             reserve: state.level.map_or(0, |level| level.reserve),
             inodes: None,
         };
-        if let missing @ 1.. = level.missing_for(bytes, size, margin) {
+        let missing = level.missing_for(bytes, size, margin);
+        if missing > 0 {
             return Err(missing);
         }
+
         state.claimed += bytes;
         Ok(SpaceClaim {
             disk: self.clone(),
@@ -373,17 +419,21 @@ impl DiskWatch {
     /// This method is cancel safe.
     pub async fn update(&self, reserve: Option<u64>) -> io::Result<Duration> {
         let level = DiskLevel::new(self.measure().await?, reserve);
+
         let mut state = lock(&self.0.state);
         let lacks_bytes = level.free < level.needed(state.lacks_bytes);
-        let margin = |reserve| if state.lacks_inodes { reserve / 8 } else { 0 };
-        let lacks_inodes = level.has_fewer_inodes_than(|reserve| reserve + margin(reserve));
+        let lacks_inodes = level.lacks_inodes(state.lacks_inodes);
         state.level = Some(level);
         state.lacks_bytes = lacks_bytes;
         state.lacks_inodes = lacks_inodes;
         drop(state);
+
         let is_low = lacks_bytes || lacks_inodes;
-        let set = |known: &mut bool| std::mem::replace(known, is_low) != is_low;
-        self.0.is_low.send_if_modified(set);
+        self.0.is_low.send_if_modified(|known| {
+            let has_changed = *known != is_low;
+            *known = is_low;
+            has_changed
+        });
         Ok(level.interval(lacks_bytes))
     }
 
@@ -399,8 +449,9 @@ impl DiskWatch {
 
     /// Returns the oldest running operation and its age, if that is more than `deadline`.
     pub fn stalled(&self, deadline: Duration) -> Option<(&'static str, Duration)> {
-        let (operation, began) = *lock(&self.0.state).operations.values().next()?;
-        Some((operation, began.elapsed())).filter(|&(_, age)| age > deadline)
+        let oldest = *lock(&self.0.state).operations.values().next()?;
+        let age = oldest.began.elapsed();
+        (age > deadline).then_some((oldest.operation, age))
     }
 }
 
@@ -437,15 +488,21 @@ impl SpaceClaim {
         if size <= self.size {
             return true;
         }
+
         // The measurement includes the part of the file that has been written.
         let mut state = lock(&self.disk.0.state);
         state.claimed -= std::mem::take(&mut self.bytes);
         let claimed = state.claimed;
         drop(state);
-        let claim = self
-            .disk
-            .claim_in(self.disk.0.space(), claimed, bytes, size, self.margin);
-        claim.map(|claim| *self = claim).is_ok()
+
+        let space = self.disk.0.space();
+        match self.disk.claim_in(space, claimed, bytes, size, self.margin) {
+            Ok(claim) => {
+                *self = claim;
+                true
+            }
+            Err(_) => false,
+        }
     }
 }
 
@@ -541,9 +598,8 @@ mod tests {
     #[tokio::test]
     async fn copy_of_a_durable_state_leaves_the_reserve_unless_the_disk_is_low_anyway() {
         let (disk, free) = disk(1_100);
-        let (group, claim) = (GroupId::new(7), |it| {
-            disk.claim_leaving(disk.margin_for(true), it)
-        });
+        let group = GroupId::new(7);
+        let claim = |bytes| disk.claim_leaving(disk.margin_for(true), bytes);
         let copies = disk.all_copies().add(group);
         copies.size().is_durable = true;
         for (free_bytes, most) in [(1_100, 200), (799, 399)] {

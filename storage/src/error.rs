@@ -1,5 +1,6 @@
 //! The errors of [`Storage`](crate::Storage) and its state machines.
 
+use std::error::Error as _;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,8 +16,10 @@ pub(crate) const REPLACE: &str =
 
 /// The source of the I/O error for a snapshot file that is damaged. It describes the damage.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}: {REPLACE}")]
-pub(crate) struct Damage(pub(crate) String);
+#[error("{description}: {REPLACE}")]
+pub(crate) struct Damage {
+    pub(crate) description: String,
+}
 
 impl Damage {
     pub(crate) fn of(error: &io::Error) -> Option<&Self> {
@@ -126,9 +129,13 @@ impl StorageError {
 
     /// Returns the error message, followed by the messages of all its sources.
     pub fn in_full(&self) -> String {
-        let first = std::error::Error::source(self);
-        let sources = std::iter::successors(first, |&source| source.source());
-        sources.fold(self.to_string(), |text, source| format!("{text}: {source}"))
+        let mut text = self.to_string();
+        let mut cause = self.source();
+        while let Some(error) = cause {
+            text = format!("{text}: {error}");
+            cause = error.source();
+        }
+        text
     }
 }
 

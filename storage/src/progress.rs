@@ -78,7 +78,10 @@ impl CopyProgress {
     /// Estimates how much longer the stage takes at its average rate. Returns `None` before the first
     /// byte, and after the expected last one.
     pub fn remaining(&self) -> Option<Duration> {
-        let rest = self.total.checked_sub(self.bytes).filter(|&it| it > 0)?;
+        let rest = self.total.checked_sub(self.bytes)?;
+        if rest == 0 {
+            return None;
+        }
         let seconds = self.elapsed.as_secs_f64() * rest as f64 / self.bytes as f64;
         Duration::try_from_secs_f64(seconds).ok()
     }
@@ -97,6 +100,19 @@ struct Stage {
     began: Instant,
 }
 
+impl Stage {
+    fn progress(&self) -> CopyProgress {
+        let bytes = self.bytes.load(Ordering::Relaxed);
+        CopyProgress {
+            group: self.group.get(),
+            stage: self.stage,
+            bytes,
+            total: self.total.max(bytes),
+            elapsed: self.began.elapsed(),
+        }
+    }
+}
+
 impl Meters {
     /// Records the start of a stage, which ends when the meter is dropped.
     pub(crate) fn begin(&self, group: GroupId, stage: CopyStage, total: u64) -> Meter {
@@ -110,22 +126,19 @@ impl Meters {
         let mut running = lock(&self.0);
         let number = running.last_key_value().map_or(0, |(last, _)| last + 1);
         running.insert(number, Arc::clone(&stage));
-        let meters = self.clone();
         Meter {
-            meters,
+            meters: self.clone(),
             number,
             stage,
         }
     }
 
     pub(crate) fn read(&self) -> Vec<CopyProgress> {
-        let running = lock(&self.0);
-        let all = running.values().map(|it| {
-            let bytes = it.bytes.load(Ordering::Relaxed);
-            let done = (bytes, it.total.max(bytes));
-            CopyProgress::new(it.group.get(), it.stage, done, it.began.elapsed())
-        });
-        all.filter(|it| it.elapsed >= PROGRESS_DELAY).collect()
+        lock(&self.0)
+            .values()
+            .map(|stage| stage.progress())
+            .filter(|progress| progress.elapsed >= PROGRESS_DELAY)
+            .collect()
     }
 }
 
@@ -144,7 +157,7 @@ impl Meter {
 
     /// Wraps a reader or a writer, so that its bytes are counted.
     pub(crate) const fn wrap<T>(&self, inner: T) -> Metered<'_, T> {
-        Metered(self, inner)
+        Metered { meter: self, inner }
     }
 }
 
@@ -154,21 +167,29 @@ impl Drop for Meter {
     }
 }
 
-pub(crate) struct Metered<'a, T>(&'a Meter, T);
+/// A reader or writer whose bytes are added to a [`Meter`].
+pub(crate) struct Metered<'a, T> {
+    meter: &'a Meter,
+    inner: T,
+}
 
 impl<T: Read> Read for Metered<'_, T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1.read(buffer).inspect(|&bytes| self.0.add(bytes))
+        let count = self.inner.read(buffer)?;
+        self.meter.add(count);
+        Ok(count)
     }
 }
 
 impl<T: Write> Write for Metered<'_, T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.write(bytes).inspect(|&bytes| self.0.add(bytes))
+        let count = self.inner.write(bytes)?;
+        self.meter.add(count);
+        Ok(count)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.1.flush()
+        self.inner.flush()
     }
 }
 
@@ -187,7 +208,10 @@ mod tests {
         let estimates = [0, 20, 200].map(|bytes| {
             meter.wrap(io::sink()).write_all(&vec![0; bytes]).unwrap();
             let progress = meters.read()[0];
-            (progress.total, progress.remaining().map(|it| it.as_secs()))
+            (
+                progress.total,
+                progress.remaining().map(|time| time.as_secs()),
+            )
         });
         assert_eq!(estimates, [(100, None), (100, Some(40)), (220, None)]);
         drop(meter);

@@ -53,12 +53,16 @@ pub fn check_access(path: &Path) -> Result<(), LostFile> {
     } else {
         with_reserve(|| OpenOptions::new().read(true).write(true).open(path)).map(drop)
     };
-    match opened {
-        Err(error) if error.kind() != io::ErrorKind::NotFound && !is_exhausted(&error) => Err(
-            LostFile::new(path, format!("cannot be read or written: {error}")),
-        ),
-        _ => Ok(()),
+    let Err(error) = opened else {
+        return Ok(());
+    };
+    if error.kind() == io::ErrorKind::NotFound || is_exhausted(&error) {
+        return Ok(());
     }
+    Err(LostFile::new(
+        path,
+        format!("cannot be read or written: {error}"),
+    ))
 }
 
 #[cfg(unix)]
@@ -131,13 +135,16 @@ impl RestartChecks {
                     format!("cannot be checked, because {panic}"),
                 ))
             });
+
             let mut state = lock(&self.state);
-            match result {
-                Err(lost) if state.checks.contains_key(&key) => {
-                    state.losses.insert(key, (group, lost))
-                }
-                _ => state.losses.remove(&key),
-            };
+            // The check may have been removed while it was running.
+            if let Err(lost) = result
+                && state.checks.contains_key(&key)
+            {
+                state.losses.insert(key, (group, lost));
+            } else {
+                state.losses.remove(&key);
+            }
         }
     }
 

@@ -117,9 +117,13 @@ impl Runner {
 /// have left half changed.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let formatted = panic.downcast_ref::<String>().map(String::as_str);
-        let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
-        let message = message.unwrap_or("no message");
+        let message = if let Some(formatted) = panic.downcast_ref::<String>() {
+            formatted.as_str()
+        } else if let Some(&literal) = panic.downcast_ref::<&str>() {
+            literal
+        } else {
+            "no message"
+        };
         Err(io::Error::other(format!("it panicked: {message}")))
     })
 }

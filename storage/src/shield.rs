@@ -23,18 +23,23 @@ pub fn shield<T>(work: impl FnOnce() -> T) -> T {
     if !is_on_worker || IS_REFUSED.get() {
         return work();
     }
+
     // The thread may also belong to a single-threaded runtime that has entered the handle of another one.
     // tokio reveals that only by panicking before it calls the function.
     let mut work = Some(work);
-    let moved = || block_in_place(|| work.take().map(|work| work()));
-    match (catch_unwind(AssertUnwindSafe(moved)), work) {
-        (Ok(Some(output)), _) => output,
-        (Err(panic), None) => resume_unwind(panic),
-        (_, Some(work)) => {
-            IS_REFUSED.set(true);
-            work()
-        }
-        (Ok(None), None) => unreachable!("the work is taken only when it is called"),
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        block_in_place(|| work.take().map(|work| work()))
+    }));
+
+    // If the work is still here, tokio has panicked instead of calling it.
+    if let Some(work) = work {
+        IS_REFUSED.set(true);
+        return work();
+    }
+    match result {
+        Ok(Some(output)) => output,
+        Ok(None) => unreachable!("the work is taken only when it is called"),
+        Err(panic) => resume_unwind(panic),
     }
 }
 

@@ -39,7 +39,8 @@ impl Wakeups {
     pub(crate) fn send<T: Send + 'static>(&self, caller: oneshot::Sender<T>, result: T) {
         let wake = move || drop(caller.send(result));
         if let Some(held) = &mut *lock(&self.0) {
-            return held.push(Box::new(wake));
+            held.push(Box::new(wake));
+            return;
         }
         wake();
     }
@@ -85,9 +86,13 @@ impl ShortWork {
         let mut jobs = lock(&self.0);
         jobs.waiting.push_back(job);
         batch::note_work();
-        if !mem::replace(&mut jobs.is_served, true) {
+        if !jobs.is_served {
+            jobs.is_served = true;
             drop(jobs);
-            detach(runtime, Server(Some(Arc::clone(self))).run());
+            let server = Server {
+                work: Some(Arc::clone(self)),
+            };
+            detach(runtime, server.run());
         }
     }
 
@@ -105,39 +110,51 @@ impl ShortWork {
 }
 
 /// The task that makes sure that the waiting jobs are run.
-struct Server(Option<Arc<ShortWork>>);
+struct Server {
+    /// The jobs to serve, or `None` once the task has ended normally.
+    work: Option<Arc<ShortWork>>,
+}
 
 impl Server {
     /// Adds threads until one of them finds no job left.
     async fn run(mut self) {
         batch::collect().await;
-        let work = self.0.clone();
+        let Some(work) = self.work.clone() else {
+            return;
+        };
         let wakeups = Arc::new(Wakeups::held_back());
         let drain = {
             let wakeups = Arc::clone(&wakeups);
-            move || work.iter().for_each(|work| work.drain(&wakeups))
+            move || work.drain(&wakeups)
         };
+
         let drained = spawn_blocking(drain.clone());
         let mut is_done = matches!(timeout(SHORT_WORK_MAX, drained).await, Ok(Ok(())));
         wakeups.release();
+
         while !is_done {
             // Unlike `spawn_blocking`, this works even if the application has used up the pool.
             let drain = drain.clone();
             let drained = tokio::spawn(async move { shield(drain) });
             match timeout(SHORT_WORK_MAX, drained).await {
+                Ok(Ok(())) => is_done = true,
+                // The task was cancelled or has panicked, so dropping `self` must release the jobs.
                 Ok(Err(_)) => return,
-                result => is_done = result.is_ok(),
+                Err(_elapsed) => {}
             }
         }
-        self.0 = None;
+        self.work = None;
     }
 }
 
 impl Drop for Server {
     /// Drops the jobs and the locks that they hold, if the runtime has shut down.
     fn drop(&mut self) {
-        let jobs = self.0.take().map(|work| mem::take(&mut *lock(&work.0)));
-        drop(jobs);
+        if let Some(work) = self.work.take() {
+            // The jobs are dropped only after the mutex has been unlocked.
+            let jobs = mem::take(&mut *lock(&work.0));
+            drop(jobs);
+        }
     }
 }
 
@@ -164,7 +181,7 @@ mod tests {
         let release = move |_: &Wakeups| {
             releases
                 .iter()
-                .try_for_each(|it| it.send(()).map_err(io::Error::other))
+                .try_for_each(|sender| sender.send(()).map_err(io::Error::other))
         };
         let (slow, fast) = join(join_all(slow), work.run(release)).await;
         assert!(slow.iter().all(Result::is_ok) && fast.is_ok());

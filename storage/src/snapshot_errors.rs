@@ -20,21 +20,35 @@ pub struct SnapshotErrors(watch::Sender<Failures>);
 struct Failures {
     /// The number of failures so far, in all groups.
     count: u64,
-    /// The error of each group, and the value of `count` after that failure.
-    groups: BTreeMap<GroupId, (u64, StorageError)>,
+    groups: BTreeMap<GroupId, Failure>,
+}
+
+/// The failure of a group's latest attempt.
+#[derive(Debug)]
+struct Failure {
+    /// The value of [`Failures::count`] after this failure.
+    number: u64,
+    error: StorageError,
 }
 
 impl SnapshotErrors {
     /// Returns the error of `group`, or `None` if its latest attempt succeeded.
     pub fn get(&self, group: GroupId) -> Option<StorageError> {
-        Some(self.0.borrow().groups.get(&group)?.1.clone())
+        let failures = self.0.borrow();
+        failures
+            .groups
+            .get(&group)
+            .map(|failure| failure.error.clone())
     }
 
     /// Returns the errors of all groups.
     pub fn all(&self) -> BTreeMap<GroupId, StorageError> {
         let failures = self.0.borrow();
-        let groups = failures.groups.iter();
-        groups.map(|(&id, it)| (id, it.1.clone())).collect()
+        failures
+            .groups
+            .iter()
+            .map(|(&group, failure)| (group, failure.error.clone()))
+            .collect()
     }
 
     /// Returns a future that waits until a snapshot of `group` fails after this call, and returns
@@ -44,13 +58,14 @@ impl SnapshotErrors {
     ///
     /// The future is cancel safe.
     pub fn next(&self, group: GroupId) -> impl Future<Output = StorageError> + Send + use<> {
-        let (mut changes, known) = (self.0.subscribe(), self.0.borrow().count);
+        let mut changes = self.0.subscribe();
+        let known = self.0.borrow().count;
         async move {
             while changes.changed().await.is_ok() {
-                if let Some((count, error)) = changes.borrow_and_update().groups.get(&group)
-                    && *count > known
+                if let Some(failure) = changes.borrow_and_update().groups.get(&group)
+                    && failure.number > known
                 {
-                    return error.clone();
+                    return failure.error.clone();
                 }
             }
             std::future::pending().await
@@ -66,7 +81,13 @@ impl SnapshotErrors {
             };
             metrics::counter!("quicraft_snapshot_errors_total").increment(1);
             failures.count += 1;
-            failures.groups.insert(group, (failures.count, error));
+            failures.groups.insert(
+                group,
+                Failure {
+                    number: failures.count,
+                    error,
+                },
+            );
             true
         });
     }

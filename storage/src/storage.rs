@@ -45,8 +45,11 @@ impl Storage {
     ) -> Result<Self, StorageError> {
         let path = directory.as_ref().join("snapshots");
         // The log is created first, so it cannot be missing if the snapshot directory exists.
-        options.must_exist |= path.is_dir();
+        if path.is_dir() {
+            options.must_exist = true;
+        }
         let log = LogStore::open(directory.as_ref().join("log"), options)?;
+
         let failed = |action| StorageError::io(action, &path);
         create_directory(&path).map_err(failed("create"))?;
         let lock = FolderLock::take(&path, LOCK).map_err(failed("lock"))?;
@@ -54,6 +57,7 @@ impl Storage {
             folder: path.clone(),
             holder: "a storage that has not been closed".to_owned(),
         })?;
+
         // The parent is held open, so that a deleted snapshot directory can be created again.
         let parent = Anchor::open(directory.as_ref()).map_err(failed("open"))?;
         let storage = Self::new(
@@ -99,8 +103,10 @@ impl Storage {
         let failed = StorageError::io("open", disk.path(""));
         let snapshots = SnapshotDirectory::new(disk, log.disk().clone(), runner, lock);
         snapshots.clean_up(&log.groups()).map_err(failed)?;
-        let snapshots = Arc::new(snapshots);
-        Ok(Self { log, snapshots })
+        Ok(Self {
+            log,
+            snapshots: Arc::new(snapshots),
+        })
     }
 
     /// Returns the log store, which reports failures and provides the watch of the disk.
@@ -137,10 +143,13 @@ impl Storage {
             let machine = Box::pin(Machine::reopen(id, state, snapshots, &mut log)).await?;
             return Ok((log, machine));
         }
+
         let path = snapshots.path();
         let (machine, covered) = Machine::<C, S>::open(id, state, snapshots).await?;
-        let bounds = log.get_log_state().await;
-        let bounds = bounds.map_err(StorageError::io("read the log that belongs to", &path))?;
+        let bounds = log
+            .get_log_state()
+            .await
+            .map_err(StorageError::io("read the log that belongs to", &path))?;
         match bounds.last_purged_log_id.index() {
             Some(purged) if Some(purged) > covered => {
                 Err(StorageError::MissingSnapshot { path, purged })
@@ -173,32 +182,41 @@ impl Storage {
         C: RaftTypeConfig,
         C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
     {
-        let (mut log, snapshots) = (self.log.group::<C>(id)?, self.snapshots.group(id));
+        let mut log = self.log.group::<C>(id)?;
+        let snapshots = self.snapshots.group(id);
         snapshots.copies().size().is_durable = true;
+
         let store = async {
-            let (mut sink, mut left) = (snapshots.receive(length).await?, length);
+            let mut sink = snapshots.receive(length).await?;
+            let mut left = length;
             while left > 0 {
-                let chunk = chunks.try_next().await?.filter(|it| !it.is_empty());
-                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
+                let chunk = match chunks.try_next().await? {
+                    Some(chunk) if !chunk.is_empty() => chunk,
+                    _ => return Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+                };
                 left = left
                     .checked_sub(chunk.len() as u64)
                     .ok_or(io::ErrorKind::InvalidData)?;
                 sink.write(&chunk).await?;
             }
+
             // A vote must never be behind the log. This one is for a leader that has already won.
             let voted = log.get_log_reader().await.read_vote().await?;
-            let leader = position.last_log_id.as_ref().map(|it| &it.leader_id);
-            if let Some(leader) =
-                leader.filter(|_| voted.as_ref().map(|it| it.leader_id()) < leader)
+            if let Some(last) = &position.last_log_id
+                && voted
+                    .as_ref()
+                    .is_none_or(|vote| *vote.leader_id() < last.leader_id)
             {
-                log.save_vote(&VoteOf::<C>::from_leader_id(leader.clone(), false))
-                    .await?;
+                let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), false);
+                log.save_vote(&vote).await?;
             }
-            let (draft, metadata) = (
-                sink.finish().await?.into_draft(&snapshots).await?,
-                encode::<C>(position)?,
-            );
-            let commit = move || draft.commit(&metadata, |_| Ok(())).map(drop);
+
+            let draft = sink.finish().await?.into_draft(&snapshots).await?;
+            let metadata = encode::<C>(position)?;
+            let commit = move || {
+                draft.commit(&metadata, |_| Ok(()))?;
+                Ok(())
+            };
             snapshots.runner().run(commit).await
         };
         store
@@ -245,7 +263,8 @@ impl Storage {
     ///
     /// If the future is dropped, the directory may not be unlocked yet. Call this method again.
     pub async fn close(&self) -> Result<(), StorageError> {
-        if self.log.failed().now_or_never().is_none() {
+        let has_failed = self.log.failed().now_or_never().is_some();
+        if !has_failed {
             self.snapshots.prepare_restart().await;
         }
         self.snapshots.close();

@@ -57,7 +57,7 @@ struct Hold {
 
 impl Hold {
     fn is_valid(&self) -> bool {
-        self.expires.is_none_or(|it| Instant::now() < it)
+        self.expires.is_none_or(|expiry| Instant::now() < expiry)
     }
 }
 
@@ -83,16 +83,17 @@ impl Copies {
     /// Returns the size in bytes that the log may reach before a new snapshot is due. That is `usual`,
     /// or up to `held` while a copy [is active](Self::is_active), so that the copy can resume.
     pub fn log_limit(&self, usual: u64, held: u64) -> u64 {
-        match self.is_active() {
-            true => usual.max(held),
-            false => usual,
+        if self.is_active() {
+            usual.max(held)
+        } else {
+            usual
         }
     }
 
     /// Returns whether a snapshot for a copy is being written, or has not been read yet.
     pub fn is_preparing(&self) -> bool {
-        let is_early = |holder, _: &Hold| matches!(holder, Holder::Writer | Holder::FirstReader);
-        self.first_needed(is_early).is_some()
+        self.first_needed(|holder, _| matches!(holder, Holder::Writer | Holder::FirstReader))
+            .is_some()
     }
 
     /// Returns the first log index that a running copy needs after its snapshot.
@@ -105,12 +106,13 @@ impl Copies {
         self.first_needed(|_, hold| hold.expires.is_some())
     }
 
-    fn first_needed(&self, counts: impl Fn(Holder, &Hold) -> bool) -> Option<u64> {
-        let holds = lock(&self.0.holds);
-        let holds = holds
+    /// Returns the lowest `next_index` among the valid holds that `is_relevant` accepts.
+    fn first_needed(&self, is_relevant: impl Fn(Holder, &Hold) -> bool) -> Option<u64> {
+        lock(&self.0.holds)
             .iter()
-            .filter(|it| it.1.is_valid() && counts(*it.0, it.1));
-        holds.map(|(_, hold)| hold.next_index).min()
+            .filter(|&(&holder, hold)| hold.is_valid() && is_relevant(holder, hold))
+            .map(|(_, hold)| hold.next_index)
+            .min()
     }
 
     pub(crate) fn size(&self) -> MutexGuard<'_, StateSize> {
@@ -125,8 +127,11 @@ impl Copies {
     /// Only new progress counts, so that a copy which keeps failing is given up.
     pub(crate) fn advance(&self, holder: Holder, next_index: u64, bytes: u64) {
         let mut holds = lock(&self.0.holds);
-        let known = holds.get(&holder);
-        if known.is_none_or(|it| it.next_index != next_index || it.furthest < bytes) {
+        let is_progress = match holds.get(&holder) {
+            Some(known) => known.next_index != next_index || known.furthest < bytes,
+            None => true,
+        };
+        if is_progress {
             let hold = Hold {
                 next_index,
                 furthest: bytes,
@@ -139,8 +144,9 @@ impl Copies {
     /// Records that `holder` is not running, but may continue within `patience`.
     pub(crate) fn pause(&self, holder: Holder, patience: Duration) {
         if let Some(hold) = lock(&self.0.holds).get_mut(&holder) {
-            hold.expires
-                .get_or_insert_with(|| Instant::now() + patience);
+            if hold.expires.is_none() {
+                hold.expires = Some(Instant::now() + patience);
+            }
             self.0.released.notify_waiters();
         }
     }
@@ -155,19 +161,20 @@ impl Copies {
     pub(crate) async fn ended(&self) {
         loop {
             let released = self.0.released.notified();
-            let expiries: Vec<_> = {
-                let holds = lock(&self.0.holds);
-                let valid = holds.values().filter(|it| it.is_valid());
-                valid.map(|it| it.expires).collect()
-            };
+            let expiries: Vec<Option<Instant>> = lock(&self.0.holds)
+                .values()
+                .filter(|hold| hold.is_valid())
+                .map(|hold| hold.expires)
+                .collect();
             if expiries.is_empty() {
                 return;
             }
-            let expiry = expiries.into_iter().flatten().max().map(sleep_until);
+
+            let last_expiry = expiries.into_iter().flatten().max().map(sleep_until);
             tokio::select! {
                 biased;
                 () = released => {}
-                Some(()) = OptionFuture::from(expiry) => {}
+                Some(()) = OptionFuture::from(last_expiry) => {}
             }
         }
     }
@@ -185,11 +192,14 @@ impl AllCopies {
         copies
     }
 
-    /// Calls `visit` for each group.
+    /// Calls `visit` for each group, and forgets the groups that have been dropped.
     pub(crate) fn for_each(&self, visit: &mut dyn FnMut(GroupId, Copies)) {
         lock(&self.0).retain(|&group, shared| {
-            let visited = shared.upgrade().map(|it| visit(group, Copies(it)));
-            visited.is_some()
+            let Some(shared) = shared.upgrade() else {
+                return false;
+            };
+            visit(group, Copies(shared));
+            true
         });
     }
 }

@@ -41,14 +41,17 @@ struct Sample {
 impl StateSize {
     /// Records the size of the files of a durable state, which has just changed.
     pub(crate) const fn set_files(&mut self, bytes: u64) {
-        (self.bytes, self.refused_incoming) = (bytes, 0);
+        self.bytes = bytes;
+        self.refused_incoming = 0;
     }
 
     /// Records the size of a snapshot that has been written from the state.
     pub(crate) fn set_written(&mut self, snapshot: u64) {
-        let files = self.bytes;
         if self.is_durable {
-            self.sample = Some(Sample { snapshot, files });
+            self.sample = Some(Sample {
+                snapshot,
+                files: self.bytes,
+            });
             return;
         }
         // The interval between snapshots is proportional to the state's size, and so is its growth.
@@ -59,7 +62,9 @@ impl StateSize {
 
     /// Records the size of a snapshot that has replaced the state.
     pub(crate) const fn set_loaded(&mut self, snapshot: u64) {
-        (self.bytes, self.sample, self.refused_incoming) = (snapshot, None, 0);
+        self.bytes = snapshot;
+        self.sample = None;
+        self.refused_incoming = 0;
     }
 
     /// Records the result of a measurement that has just ended, and that `took` so long.
@@ -71,22 +76,28 @@ impl StateSize {
 
     /// Returns whether the state may be read in full, only to measure it.
     pub(crate) fn may_measure(&self) -> bool {
-        self.measure_at.is_none_or(|it| it <= Instant::now())
+        self.measure_at.is_none_or(|due| due <= Instant::now())
     }
 
     /// Returns the expected size of the next snapshot.
     pub(crate) fn of_snapshot(&self) -> u64 {
-        self.sample.map_or(self.bytes, |it| {
-            let grown = it.snapshot.saturating_add(self.bytes);
-            grown.saturating_sub(it.files)
-        })
+        let Some(sample) = self.sample else {
+            return self.bytes;
+        };
+        // Assume that the snapshot has grown or shrunk by as much as the files.
+        sample
+            .snapshot
+            .saturating_add(self.bytes)
+            .saturating_sub(sample.files)
     }
 
     /// Returns the disk space that is needed to receive and load a snapshot of `length` bytes.
     pub(crate) const fn space_to_receive(&self, length: u64) -> u64 {
-        match self.is_durable {
-            true => length.saturating_add(length.saturating_sub(self.bytes)),
-            false => length,
+        if self.is_durable {
+            let growth_of_files = length.saturating_sub(self.bytes);
+            length.saturating_add(growth_of_files)
+        } else {
+            length
         }
     }
 
@@ -115,7 +126,7 @@ mod tests {
         in_memory.set_written(30);
         assert_eq!(in_memory.space_to_receive(100), 100);
         assert_eq!(
-            [10, 100].map(|it| durable(30).space_to_receive(it)),
+            [10, 100].map(|length| durable(30).space_to_receive(length)),
             [10, 170]
         );
     }

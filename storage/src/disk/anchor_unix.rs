@@ -27,11 +27,18 @@ impl Anchor {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         // An empty path stands for the working directory.
         let absolute = path::absolute(path.join("."))?;
-        let identify = |it: &Path| Some((it.to_owned(), fs::stat(it).ok()?));
+        let directory = with_reserve(|| File::open(path.join(".")))?;
+
+        let mut ancestors = Vec::new();
+        for ancestor in absolute.ancestors() {
+            if let Ok(stat) = fs::stat(ancestor) {
+                ancestors.push((ancestor.to_owned(), stat));
+            }
+        }
         Ok(Self {
             path: path.to_owned(),
-            directory: Arc::new(with_reserve(|| File::open(path.join(".")))?),
-            ancestors: absolute.ancestors().filter_map(identify).collect(),
+            directory: Arc::new(directory),
+            ancestors,
         })
     }
 
@@ -48,21 +55,24 @@ impl Anchor {
     pub(crate) fn holds(&self, name: &str, file: &dyn DiskFile) -> io::Result<bool> {
         let open = fs::fstat(file.as_file().ok_or(io::ErrorKind::Unsupported)?)?;
         let named = find(&self.directory, name.as_ref())?;
-        Ok(named.is_some_and(|it| is_same(&it, &open)))
+        Ok(named.is_some_and(|named| is_same(&named, &open)))
     }
 
     /// Returns what has become of the directory's path.
     pub(crate) fn locate(&self) -> io::Result<Location> {
         // The longest part of the path that exists decides.
-        for (missing, (path, first)) in self.ancestors.iter().enumerate() {
-            let Some(now) = find(CWD, path)? else {
+        for (missing_levels, (path, original)) in self.ancestors.iter().enumerate() {
+            let Some(current) = find(CWD, path)? else {
                 continue;
             };
-            return Ok(match missing {
-                0 if is_same(&now, &fs::fstat(&self.directory)?) => Location::Unchanged,
-                1.. if is_same(&now, first) && self.is_mounted()? => Location::Moved,
-                _ => Location::Lost,
-            });
+            if missing_levels == 0 {
+                if is_same(&current, &fs::fstat(&self.directory)?) {
+                    return Ok(Location::Unchanged);
+                }
+            } else if is_same(&current, original) && self.is_mounted()? {
+                return Ok(Location::Moved);
+            }
+            return Ok(Location::Lost);
         }
         Ok(Location::Lost)
     }
@@ -70,7 +80,8 @@ impl Anchor {
     /// Returns whether the directory's parents lead to the root. In a file system that has been
     /// unmounted while it was in use, they end at the top of that file system.
     fn is_mounted(&self) -> io::Result<bool> {
-        let (mut path, mut top) = (PathBuf::new(), fs::fstat(&self.directory)?);
+        let mut path = PathBuf::new();
+        let mut top = fs::fstat(&self.directory)?;
         // The limit on the length of a path bounds this loop.
         loop {
             path.push("..");
@@ -86,8 +97,9 @@ impl Anchor {
 /// Returns the file that `path` names relative to `base`, if there is one.
 fn find(base: impl AsFd, path: &Path) -> io::Result<Option<Stat>> {
     match fs::statat(base, path, AtFlags::empty()) {
+        Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
-        found => Ok(Some(found?)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -106,7 +118,8 @@ struct Anchored {
 
 impl Anchored {
     fn open_with(&self, name: &str, flags: OFlags) -> io::Result<File> {
-        let (path, flags) = (self.inner.join(name), flags | OFlags::CLOEXEC);
+        let path = self.inner.join(name);
+        let flags = flags | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(0o666);
         with_reserve(|| Ok(fs::openat(&self.base, &path, flags, mode)?.into()))
     }
@@ -136,7 +149,9 @@ impl Disk for Anchored {
         let mut names = Vec::new();
         for entry in Dir::new(self.open_with("", OFlags::RDONLY)?)? {
             // Skip names that are not valid Unicode. The store never creates any.
-            names.extend(entry?.file_name().to_str().map(str::to_owned));
+            if let Ok(name) = entry?.file_name().to_str() {
+                names.push(name.to_owned());
+            }
         }
         names.retain(|name| name != "." && name != "..");
         Ok(names)
@@ -157,13 +172,15 @@ impl Disk for Anchored {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         // A snapshot can still be read after its disk has become read-only.
-        let read_only = |_| self.open_with(name, OFlags::RDONLY);
-        let file = self.open_with(name, OFlags::RDWR).or_else(read_only)?;
+        let file = self
+            .open_with(name, OFlags::RDWR)
+            .or_else(|_| self.open_with(name, OFlags::RDONLY))?;
         Ok(Arc::new(file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (self.inner.join(from), self.inner.join(to));
+        let from = self.inner.join(from);
+        let to = self.inner.join(to);
         Ok(fs::renameat(&self.base, from, &self.base, to)?)
     }
 

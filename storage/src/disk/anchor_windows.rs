@@ -27,9 +27,10 @@ impl Anchor {
 
     /// Returns what has become of the directory's path.
     pub(crate) fn locate(&self) -> io::Result<Location> {
-        Ok(match self.0.try_exists()? {
-            true => Location::Unchanged,
-            false => Location::Lost,
-        })
+        if self.0.try_exists()? {
+            Ok(Location::Unchanged)
+        } else {
+            Ok(Location::Lost)
+        }
     }
 }

@@ -11,13 +11,18 @@ use super::{Disk, DiskFile, at};
 
 /// Creates a directory and any missing parents durably.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
-    let ancestors = path.ancestors();
-    let missing = ancestors.take_while(|it| !it.as_os_str().is_empty() && !it.is_dir());
-    let missing: Vec<_> = missing.collect();
+    let missing: Vec<&Path> = path
+        .ancestors()
+        .take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.is_dir())
+        .collect();
     fs::create_dir_all(path)?;
+
     for created in missing {
-        let parent = created.parent().filter(|it| !it.as_os_str().is_empty());
-        parent.unwrap_or_else(|| Path::new(".")).to_owned().sync()?;
+        let parent = match created.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            _ => Path::new("."),
+        };
+        parent.to_owned().sync()?;
     }
     Ok(())
 }
@@ -31,7 +36,9 @@ impl Disk for PathBuf {
         let mut names = Vec::new();
         for entry in with_reserve(|| fs::read_dir(self))? {
             // Skip names that are not valid Unicode. The store never creates any.
-            names.extend(entry?.file_name().into_string());
+            if let Ok(name) = entry?.file_name().into_string() {
+                names.push(name);
+            }
         }
         Ok(names)
     }
@@ -43,11 +50,11 @@ impl Disk for PathBuf {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
         let path = self.join(name);
         // Fall back to read-only, because a directory being inspected may be on a read-only disk.
-        let file = with_reserve(|| options.read(true).write(true).open(&path));
-        Ok(Arc::new(file.or_else(|_| File::open(&path))?))
+        let file = with_reserve(|| OpenOptions::new().read(true).write(true).open(&path))
+            .or_else(|_| File::open(&path))?;
+        Ok(Arc::new(file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

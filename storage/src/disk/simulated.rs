@@ -233,7 +233,8 @@ impl Simulated {
 /// random subset of the unsynced writes, which are split into pieces of random size.
 fn torn(contents: &Contents, random: &mut StdRng) -> Contents {
     let mut bytes = contents.synced.clone();
-    let (kept, piece) = (random.random_range(0..=4), random.random_range(1..200));
+    let kept = random.random_range(0..=4);
+    let piece = random.random_range(1..200);
     for change in &contents.pending {
         match change {
             Change::Write(offset, written) => {

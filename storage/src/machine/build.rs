@@ -16,16 +16,21 @@ use crate::lock::lock;
 use crate::snapshot::{OnUnreadable, lacks_room};
 use crate::{CopyStage, SimulatedWork, SnapshotData, StorageError};
 
-/// A writer that discards a limited number of bytes. It holds the number that it still accepts, or
-/// `None` once the limit has been exceeded.
-struct Room(Option<u64>);
+/// A writer that discards a limited number of bytes.
+struct Room {
+    /// The number of bytes that are still accepted, or `None` once the limit has been exceeded.
+    left: Option<u64>,
+}
 
 impl io::Write for Room {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 = self.0.and_then(|room| room.checked_sub(bytes.len() as u64));
-        self.0
-            .map(|_| bytes.len())
-            .ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+        self.left = self
+            .left
+            .and_then(|left| left.checked_sub(bytes.len() as u64));
+        match self.left {
+            Some(_) => Ok(bytes.len()),
+            None => Err(io::ErrorKind::FileTooLarge.into()),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -55,9 +60,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     async fn in_turn<F: Future>(&self, save: impl FnOnce(OwnedMutexGuard<()>) -> F) -> F::Output {
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
         let save = Box::pin(save(turn));
-        match self.0.may_block {
-            true => save.await,
-            false => self.0.snapshots.in_memory_turn(save).await,
+        if self.0.may_block {
+            save.await
+        } else {
+            self.0.snapshots.in_memory_turn(save).await
         }
     }
 
@@ -70,11 +76,16 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
         let measure = move || {
-            let (_turn, checkpoint) = (turn, applied.state.checkpoint()?);
+            let _turn = turn;
+            let checkpoint = applied.state.checkpoint()?;
             drop(applied);
-            let mut room = Room(Some(bytes_max));
+
+            let mut room = Room {
+                left: Some(bytes_max),
+            };
             checkpoint(&mut room)?;
-            Ok(bytes_max - room.0.ok_or(io::ErrorKind::FileTooLarge)?)
+            let left = room.left.ok_or(io::ErrorKind::FileTooLarge)?;
+            Ok(bytes_max - left)
         };
         self.0.snapshots.runner().run(measure).await
     }
@@ -91,23 +102,26 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             };
             return self.report(built.map_err(StorageError::io(action, path)));
         }
-        let failed = StorageError::io("write", path);
+
         let built = self.write_copy().await;
         let is_refused = lacks_room(&built);
         self.0.snapshots.copies().size().is_refused = is_refused;
-        match is_refused {
+        let built = built.map_err(StorageError::io("write", path));
+        if is_refused {
             // The log does not grow because of this, and the disk watch reports the missing space.
-            true => built.map_err(failed),
-            false => self.report(built.map_err(failed)),
+            return built;
         }
+        self.report(built)
     }
 
     /// Writes the snapshot of a durable state, unless it does not fit.
     async fn write_copy(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
-        let (written, copies) = (self.write_snapshot().await, self.0.snapshots.copies());
+        let written = self.write_snapshot().await;
+        let copies = self.0.snapshots.copies();
         if !lacks_room(&written) || !copies.size().may_measure() {
             return written;
         }
+
         // The snapshot may be much smaller or larger than the files.
         let began = Instant::now();
         let bytes = self.measure(u64::MAX).await?;
@@ -144,23 +158,25 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             None => snapshots.growing_draft(expected).await?,
         };
         snapshots.copies().size().is_refused = false;
+
         let applied = Arc::clone(&self.0.applied).read_owned().await;
         self.check()?;
-        let (this, runner) = (self.clone(), self.0.snapshots.runner());
+        let this = self.clone();
+        let runner = snapshots.runner();
         let capture = move || Ok((applied.position.clone(), applied.state.checkpoint()?));
         let (meta, checkpoint) = runner.run(capture).await?;
+
         runner.simulate(SimulatedWork::Copy(self.0.group)).await;
         let write = move || {
             let _turn = turn;
             checkpoint(&mut meter.wrap(draft.data()))?;
             let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
-            *lock(&this.0.snapshot_bytes) = Some(contents.length());
-            this.0
-                .snapshots
-                .copies()
-                .size()
-                .set_written(contents.length());
+
+            let length = contents.length();
+            *lock(&this.0.snapshot_bytes) = Some(length);
+            this.0.snapshots.copies().size().set_written(length);
             this.on_file_written(&meta);
+
             let next_index = meta.last_log_id.next_index();
             let snapshot = SnapshotData::stored(contents, next_index, this.on_unreadable());
             Ok(Snapshot { meta, snapshot })
@@ -208,12 +224,13 @@ impl<C: RaftTypeConfig, S: State> RaftSnapshotBuilder<C> for Machine<C, S> {
         }
         let built = match &self.0.durability {
             None => self.build().await,
-            Some(durability) => self
-                .report(self.sync(durability).await)
-                .map(|meta| Snapshot {
+            Some(durability) => {
+                let synced = self.sync(durability).await;
+                self.report(synced).map(|meta| Snapshot {
                     meta,
                     snapshot: SnapshotData::NONE,
-                }),
+                })
+            }
         };
         Ok(built.unwrap_or_else(|_| Snapshot {
             meta: SnapshotMetaOf::<C>::default(),

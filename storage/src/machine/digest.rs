@@ -67,8 +67,10 @@ impl Digest {
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self::of_stream(move |output| {
-            let mut parts = [self, other].into_iter();
-            parts.try_for_each(|Self(finish)| output.write_all(&finish()?.to_le_bytes()))
+            for Self(finish) in [self, other] {
+                output.write_all(&finish()?.to_le_bytes())?;
+            }
+            Ok(())
         })
     }
 }
@@ -109,8 +111,10 @@ struct Shared {
 
 impl Digests {
     pub(super) fn new(suspicion: Suspicion) -> Self {
-        let stage = watch::Sender::default();
-        Self(Arc::new(Shared { stage, suspicion }))
+        Self(Arc::new(Shared {
+            stage: watch::Sender::default(),
+            suspicion,
+        }))
     }
 
     /// Requests a digest at the first blank entry after the index `after`, instead of any earlier
@@ -129,7 +133,7 @@ impl Digests {
     ///
     /// This method is cancel safe.
     pub async fn reached(&self) {
-        self.wait_while(|it| matches!(it, Stage::Requested(_)))
+        self.wait_while(|stage| matches!(stage, Stage::Requested(_)))
             .await;
     }
 
@@ -140,7 +144,8 @@ impl Digests {
     ///
     /// This method is cancel safe.
     pub async fn taken(&self) -> Option<TakenDigest> {
-        self.wait_while(|it| matches!(it, Stage::Running)).await;
+        self.wait_while(|stage| matches!(stage, Stage::Running))
+            .await;
         match &*self.0.stage.borrow() {
             Stage::Done(taken) => Some(taken.clone()),
             Stage::Idle | Stage::Requested(_) | Stage::Running => None,
@@ -169,7 +174,8 @@ impl Digests {
     /// Drops the pending request, and waits until no digest uses the state any longer.
     pub(super) async fn cancel(&self) {
         self.advance(|stage| matches!(stage, Stage::Requested(_)), Stage::Idle);
-        self.wait_while(|it| matches!(it, Stage::Running)).await;
+        self.wait_while(|stage| matches!(stage, Stage::Running))
+            .await;
     }
 
     /// Enters the stage `next` if `may_leave` accepts the current one, and returns whether it does.
@@ -184,8 +190,9 @@ impl Digests {
     }
 
     async fn wait_while(&self, holds: impl Fn(&Stage) -> bool) {
+        let mut stages = self.0.stage.subscribe();
         // The sender belongs to `self`, so the channel cannot close.
-        drop(self.0.stage.subscribe().wait_for(|it| !holds(it)).await);
+        drop(stages.wait_for(|stage| !holds(stage)).await);
     }
 }
 
@@ -198,11 +205,16 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Starts to compute the digest of the state, which has just applied the blank entry `index`.
     pub(super) async fn start_digest(&self, index: u64) {
         let applied = Arc::clone(&self.0.applied).read_owned().await;
-        let (digests, runner) = (self.digests(), self.0.snapshots.runner().clone());
-        let is_due = |stage: &Stage| matches!(*stage, Stage::Requested(after) if after < index);
-        if !digests.advance(is_due, Stage::Running) {
+        let digests = self.digests();
+        let has_started = digests.advance(
+            |stage| matches!(*stage, Stage::Requested(after) if after < index),
+            Stage::Running,
+        );
+        if !has_started {
             return;
         }
+
+        let runner = self.0.snapshots.runner().clone();
         let shared = Arc::downgrade(&self.0);
         drop(C::spawn(async move {
             let mut taken = compute(&runner, applied).await;
@@ -213,9 +225,9 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                     // A state that has failed may be half changed.
                     if machine.check().is_ok() {
                         drop(machine);
-                        let first = taken.took;
+                        let first_took = taken.took;
                         taken = compute(&runner, applied).await;
-                        taken.took += first;
+                        taken.took += first_took;
                     }
                 }
             }
@@ -233,11 +245,17 @@ async fn compute<C: RaftTypeConfig, S: State>(
     let compute = move || {
         let digest = applied.state.digest()?;
         drop(applied);
-        digest.map(|Digest(finish)| finish()).transpose()
+        match digest {
+            Some(Digest(finish)) => finish().map(Some),
+            None => Ok(None),
+        }
     };
     let value = runner.run(compute).await.map_err(Arc::new);
-    let took = began.elapsed();
-    TakenDigest { index, value, took }
+    TakenDigest {
+        index,
+        value,
+        took: began.elapsed(),
+    }
 }
 
 #[cfg(test)]
@@ -274,7 +292,7 @@ mod tests {
         assert!(
             [both(1, 3), both(3, 2), both(2, 1)]
                 .iter()
-                .all(|&it| it != both(1, 2))
+                .all(|&digest| digest != both(1, 2))
         );
     }
 }

@@ -55,6 +55,29 @@ impl<C: RaftTypeConfig> Durability<C> {
     }
 }
 
+/// The reason why a durable state cannot continue from its files.
+#[derive(Clone, Copy, Debug)]
+enum Mismatch {
+    Missing,
+    OtherStorage,
+    BehindLog,
+    AheadOfLog,
+    OtherHistory,
+}
+
+impl Mismatch {
+    /// Returns the `reason` for [`StorageError::StateLost`].
+    const fn reason(self) -> &'static str {
+        match self {
+            Self::Missing => "are missing or incomplete",
+            Self::OtherStorage => "belong to another node or cluster",
+            Self::BehindLog => "are older than the start of the log",
+            Self::AheadOfLog => "are ahead of the log",
+            Self::OtherHistory => "have another history than the log",
+        }
+    }
+}
+
 /// The position that a durable state has stored. It is encoded as the storage's ID, one byte for
 /// `is_installed`, and openraft's `SnapshotMeta`.
 struct Stored<C: RaftTypeConfig> {
@@ -76,17 +99,25 @@ impl<C: RaftTypeConfig> Stored<C> {
     }
 
     /// Returns the reason why `log` cannot continue this state, if there is one.
-    async fn mismatch(&self, log: &mut GroupLog<C>) -> io::Result<Option<&'static str>> {
-        let (bounds, applied) = (log.get_log_state().await?, &self.position.last_log_id);
-        Ok(if applied.index() < bounds.last_purged_log_id.index() {
-            Some("are older than the start of the log")
-        } else if applied.index() > bounds.last_log_id.index() {
+    async fn mismatch(&self, log: &mut GroupLog<C>) -> io::Result<Option<Mismatch>> {
+        let bounds = log.get_log_state().await?;
+        let applied = &self.position.last_log_id;
+        if applied.index() < bounds.last_purged_log_id.index() {
+            return Ok(Some(Mismatch::BehindLog));
+        }
+
+        if applied.index() > bounds.last_log_id.index() {
             let has_voted = log.get_log_reader().await.read_vote().await?.is_some();
-            (!(self.is_installed && has_voted)).then_some("are ahead of the log")
-        } else {
-            let logged = log_id_at(log, applied.index()).await?;
-            (logged != *applied).then_some("have another history than the log")
-        })
+            if self.is_installed && has_voted {
+                return Ok(None);
+            }
+            return Ok(Some(Mismatch::AheadOfLog));
+        }
+
+        if log_id_at(log, applied.index()).await? != *applied {
+            return Ok(Some(Mismatch::OtherHistory));
+        }
+        Ok(None)
     }
 }
 
@@ -96,9 +127,11 @@ async fn log_id_at<C: RaftTypeConfig>(
     index: Option<u64>,
 ) -> io::Result<Option<LogIdOf<C>>> {
     let purged = log.get_log_state().await?.last_purged_log_id;
-    let Some(index) = index.filter(|_| index > purged.index()) else {
-        return Ok(purged);
+    let index = match index {
+        Some(index) if Some(index) > purged.index() => index,
+        _ => return Ok(purged),
     };
+
     let mut reader = log.get_log_reader().await;
     let entries = reader.try_get_log_entries(index..=index).await?;
     Ok(entries.first().map(|entry| entry.log_id()))
@@ -133,8 +166,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     ) -> Result<Self, StorageError> {
         let path = snapshots.path();
         let unreadable = || StorageError::io("read the log that belongs to", &path);
-        let storage = snapshots.storage_id().await;
-        let storage = storage.map_err(StorageError::io("identify the storage of", &path))?;
+        let storage = snapshots
+            .storage_id()
+            .await
+            .map_err(StorageError::io("identify the storage of", &path))?;
         let durability = Durability {
             storage,
             log: log.progress(),
@@ -145,40 +180,49 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         };
         snapshots.copies().size().is_durable = true;
         let machine = Self::with(group, state, snapshots, Some(Box::new(durability)));
-        let reopened = machine.on_files("open", |state| state.reopen()).await?.1;
+
+        let (_, reopened) = machine.on_files("open", |state| state.reopen()).await?;
         let position = match reopened.as_deref().and_then(Stored::<C>::decode) {
-            None => Err("are missing or incomplete"),
-            Some(stored) if stored.storage != storage => Err("belong to another node or cluster"),
-            Some(stored) => {
-                let mismatch = stored.mismatch(log).await.map_err(unreadable())?;
-                mismatch.map_or(Ok(stored.position), Err)
-            }
+            None => Err(Mismatch::Missing),
+            Some(stored) if stored.storage != storage => Err(Mismatch::OtherStorage),
+            Some(stored) => match stored.mismatch(log).await.map_err(unreadable())? {
+                Some(mismatch) => Err(mismatch),
+                None => Ok(stored.position),
+            },
         };
-        let file = machine.current().await;
-        let covered = file.iter().flatten().next();
-        let covered = covered.and_then(|(position, _)| position.last_log_id.index());
+
+        // A snapshot file that cannot be opened counts as missing.
+        let file = machine.current().await.unwrap_or(None);
+        let covered = file
+            .as_ref()
+            .and_then(|(position, _)| position.last_log_id.index());
         let bounds = log.get_log_state().await.map_err(unreadable())?;
         match (position, bounds.last_purged_log_id.index()) {
             (Ok(position), _) if position.last_log_id.index() >= covered => {
                 machine.0.applied.write().await.position = position;
             }
-            (Err(reason), Some(purged)) if Some(purged) > covered => {
+            (Err(mismatch), Some(purged)) if Some(purged) > covered => {
                 return Err(StorageError::StateLost {
                     group,
-                    reason,
+                    reason: mismatch.reason(),
                     purged,
                 });
             }
-            _ => match file.ok().flatten() {
+            _ => match file {
                 Some((position, contents)) => {
-                    let removed = remove_conflicts(log, &position.last_log_id).await;
-                    removed.map_err(StorageError::io("shorten the log that belongs to", &path))?;
-                    let load = machine.restore(position, move |load| load(&contents));
-                    load.await?;
+                    remove_conflicts(log, &position.last_log_id)
+                        .await
+                        .map_err(StorageError::io("shorten the log that belongs to", &path))?;
+                    machine
+                        .restore(position, move |load| load(&contents))
+                        .await?;
                 }
-                None => drop(machine.on_files("create", |state| state.reset()).await?),
+                None => {
+                    machine.on_files("create", |state| state.reset()).await?;
+                }
             },
         }
+
         machine.replace_file_with_sync().await?;
         Ok(machine)
     }
@@ -215,9 +259,17 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     ) -> Result<(SnapshotMetaOf<C>, T), StorageError> {
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
         self.check()?;
-        let work = move || Ok((applied.position.clone(), work(files(&mut applied)?)?));
-        let done = self.0.snapshots.runner().run(work).await;
-        done.map_err(|source| self.fail_files(action, source))
+        let work = move || {
+            let position = applied.position.clone();
+            let output = work(files(&mut applied)?)?;
+            Ok((position, output))
+        };
+        self.0
+            .snapshots
+            .runner()
+            .run(work)
+            .await
+            .map_err(|source| self.fail_files(action, source))
     }
 
     pub(super) fn fail_files(&self, action: &'static str, source: io::Error) -> StorageError {
@@ -233,14 +285,23 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let Some(state) = applied.state.durable() else {
             return Ok(());
         };
-        // A scratch machine has no storage, and is never reopened.
-        let storage = self.0.durability.as_ref().map(|it| it.storage);
-        let position = encode::<C>(&applied.position)?;
+
+        let storage = match &self.0.durability {
+            Some(durability) => durability.storage,
+            // A scratch machine has no storage, and is never reopened.
+            None => StorageId::default(),
+        };
         let flag = [u8::from(is_installed)];
-        state.commit(&[&storage.unwrap_or_default()[..], &flag, &position].concat())?;
+        let position = encode::<C>(&applied.position)?;
+        state.commit(&[&storage[..], &flag, &position].concat())?;
+
         // A few short commands can make the files too large for a copy, long before the next sync.
-        let (durability, began) = (self.0.durability.as_ref(), Instant::now());
-        if let Some(durability) = durability.filter(|it| *lock(&it.size_due) <= began) {
+        let began = Instant::now();
+        let Some(durability) = &self.0.durability else {
+            return Ok(());
+        };
+        let size_due = *lock(&durability.size_due);
+        if size_due <= began {
             let bytes = state.size();
             self.0.snapshots.copies().size().set_files(bytes);
             *lock(&durability.size_due) = began + began.elapsed() * SIZE_PAUSE_FACTOR;
@@ -271,10 +332,15 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let Some(durability) = &self.0.durability else {
             return Ok(());
         };
-        let sync = |state: &mut dyn Durable| state.sync().map(|()| state.size());
-        let (position, bytes) = self.on_files("sync", sync).await?;
+        let (position, bytes) = self
+            .on_files("sync", |state| {
+                state.sync()?;
+                Ok(state.size())
+            })
+            .await?;
         durability.set_current(position);
         self.0.snapshots.copies().size().set_files(bytes);
+
         let failed = StorageError::io("delete", self.0.snapshots.path());
         *lock(&self.0.snapshot_bytes) = None;
         self.snapshots().delete().await.map_err(failed)
@@ -287,10 +353,13 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         };
         durability.set_current(position.clone());
         durability.files.fetch_add(1, Ordering::Relaxed);
-        let (shared, copies) = (Arc::downgrade(&self.0), self.copies());
+
+        let copies = self.copies();
         copies.release(Holder::FirstReader);
         copies.advance(Holder::FirstReader, position.last_log_id.next_index(), 0);
         copies.pause(Holder::FirstReader, UNREAD_SNAPSHOT_LIFETIME);
+
+        let shared = Arc::downgrade(&self.0);
         let expire = async move {
             copies.ended().await;
             if let Some(machine) = shared.upgrade().map(Self) {
@@ -306,16 +375,18 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     pub(super) fn without_file(&self) -> Option<SnapshotOf<C, SnapshotData>> {
         let meta = self.0.durability.as_ref()?.current();
         let wanted = meta.last_log_id.clone()?;
-        let snapshot = match self.0.digests.is_suspect() {
-            false => self.deferred(wanted),
-            true => SnapshotData::withheld(),
+        let snapshot = if self.0.digests.is_suspect() {
+            SnapshotData::withheld()
+        } else {
+            self.deferred(wanted)
         };
         Some(Snapshot { meta, snapshot })
     }
 
     /// Returns the data of the snapshot at `wanted`, which has no file yet.
     fn deferred(&self, wanted: LogIdOf<C>) -> SnapshotData {
-        let (machine, next_index) = (self.clone(), wanted.index + 1);
+        let machine = self.clone();
+        let next_index = wanted.index + 1;
         let write = async move {
             let (sender, written) = oneshot::channel();
             // A transfer that is cancelled must not waste the work, because it will be retried.
@@ -324,20 +395,24 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 machine.copies().advance(Holder::Writer, next_index, 0);
                 let file = machine.current_or_new_file().await;
                 machine.copies().release(Holder::Writer);
+
                 let has_failed = file.is_err();
-                drop((sender.send(file), machine));
+                drop(sender.send(file));
+                drop(machine);
                 if has_failed {
                     sleep(REBUILD_PAUSE).await;
                 }
                 drop(turn);
             }));
-            match written.await.map_err(io::Error::other)?? {
-                (position, contents) if position.last_log_id == Some(wanted) => Ok(contents),
-                _ => Err(io::Error::new(
+
+            let (position, contents) = written.await.map_err(io::Error::other)??;
+            if position.last_log_id != Some(wanted) {
+                return Err(io::Error::new(
                     io::ErrorKind::Interrupted,
                     "a more recent snapshot has just been written, and is used next",
-                )),
+                ));
             }
+            Ok(contents)
         };
         SnapshotData::deferred(write.boxed(), next_index, self.on_unreadable())
     }
@@ -347,12 +422,15 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             return Ok(file);
         }
         self.build().await?;
-        let deleted = || io::Error::new(io::ErrorKind::Interrupted, "the snapshot is outdated");
-        self.current().await?.ok_or_else(deleted)
+        self.current()
+            .await?
+            .ok_or_else(|| io::Error::new(io::ErrorKind::Interrupted, "the snapshot is outdated"))
     }
 }
 
 fn files<C: RaftTypeConfig, S: State>(applied: &mut Applied<C, S>) -> io::Result<&mut dyn Durable> {
-    let state = applied.state.durable();
-    state.ok_or_else(|| io::Error::other("the state is no longer durable"))
+    applied
+        .state
+        .durable()
+        .ok_or_else(|| io::Error::other("the state is no longer durable"))
 }

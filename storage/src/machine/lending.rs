@@ -19,8 +19,13 @@ const GRACE_MIN: Duration = Duration::from_millis(1);
 /// busy runtime is not starved by the writers.
 const GRACE_MAX: Duration = Duration::from_millis(32);
 
-/// A guard that the lender may still hold, and the channel whose closing ends the loan.
-type Loan<S> = (Weak<OwnedRwLockReadGuard<S>>, oneshot::Sender<()>);
+/// A read guard that a task offers to a caller.
+struct Loan<S> {
+    /// The guard, which can be upgraded for as long as the lender holds it.
+    guard: Weak<OwnedRwLockReadGuard<S>>,
+    /// Closing this channel ends the loan.
+    _in_use: oneshot::Sender<()>,
+}
 
 /// Returns a read guard for `lock`. The future holds no guard while it is pending.
 pub(super) async fn guard<S: Send + Sync + 'static>(
@@ -32,13 +37,14 @@ pub(super) async fn guard<S: Send + Sync + 'static>(
         if let Ok(guard) = Arc::clone(lock).try_read_owned() {
             return Arc::new(guard);
         }
-        let (borrower, loan) = oneshot::channel();
+
+        let (borrower, offered) = oneshot::channel();
         detach(runtime, lend(Arc::clone(lock), borrower, grace));
-        let Ok((guard, _in_use)) = loan.await else {
+        let Ok(loan) = offered.await else {
             // The runtime has shut down, so no writer is left that this could block.
             return Arc::new(Arc::clone(lock).read_owned().await);
         };
-        if let Some(guard) = guard.upgrade() {
+        if let Some(guard) = loan.guard.upgrade() {
             return guard;
         }
         grace = GRACE_MAX.min(2 * grace);
@@ -52,7 +58,10 @@ async fn lend<S>(lock: Arc<RwLock<S>>, mut borrower: oneshot::Sender<Loan<S>>, g
         () = borrower.closed() => return,
     };
     let (in_use, returned) = oneshot::channel();
-    drop(borrower.send((Arc::downgrade(&guard), in_use)));
+    drop(borrower.send(Loan {
+        guard: Arc::downgrade(&guard),
+        _in_use: in_use,
+    }));
     drop(timeout(grace, returned).await);
 }
 
@@ -69,7 +78,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reader_that_is_not_polled_delays_a_writer_only_for_its_grace() {
         let (lock, runtime) = (Arc::new(RwLock::new(0)), Handle::current());
-        let mut reader = pin!(guard(&lock, &runtime).map(|it| **it));
+        let mut reader = pin!(guard(&lock, &runtime).map(|guard| **guard));
         let mut writer = lock.write().await;
         for millis in [1, 2, 4, 8, 16, 32, 32] {
             assert_eq!(reader.as_mut().now_or_never(), None);

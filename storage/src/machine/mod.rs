@@ -100,7 +100,6 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         snapshots: Snapshots,
         durability: Option<Box<Durability<C>>>,
     ) -> Self {
-        let position = SnapshotMetaOf::<C>::default();
         // An alert can detect the first error only if the counter has been zero before.
         metrics::counter!("quicraft_snapshot_errors_total").increment(0);
         let may_block = state.may_block() || state.durable().is_some();
@@ -111,7 +110,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             may_block,
             applied: Arc::new(RwLock::new(Applied {
                 state,
-                position,
+                position: SnapshotMetaOf::<C>::default(),
                 was_slow: false,
             })),
             reads: OnceLock::new(),
@@ -139,6 +138,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             .0
             .file_check
             .get_or_init(|| machine.add_file_check());
+
         let unreadable = StorageError::io("read", machine.0.snapshots.path());
         let Some((position, contents)) = machine.current().await.map_err(unreadable)? else {
             return Ok((machine, None));
@@ -223,7 +223,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             Reads::new(Arc::clone(&self.0.applied), runner, self.0.runtime.clone())
         });
         let machine = self.clone();
-        let read = move |applied: &Applied<C, S>| machine.check().map(|()| read(&applied.state));
+        let read = move |applied: &Applied<C, S>| -> Result<T, StorageError> {
+            machine.check()?;
+            Ok(read(&applied.state))
+        };
         Ok(reads.run(deadline, read).await??)
     }
 
@@ -263,7 +266,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        self.failure().cloned().map_or(Ok(()), Err)
+        match self.failure() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     fn fail(&self, error: StorageError) -> StorageError {
@@ -289,38 +295,45 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.digests.cancel().await;
         let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
-        let (this, path) = (self.clone(), self.0.snapshots.path());
-        let loading = SimulatedWork::Copy(self.0.group);
-        self.0.snapshots.runner().simulate(loading).await;
+        let this = self.clone();
+        let path = self.0.snapshots.path();
+        let runner = self.0.snapshots.runner();
+        runner.simulate(SimulatedWork::Copy(self.0.group)).await;
+
         let restore = move || {
             let _turn = turn;
-            let mut load = |contents: &Contents| {
-                let meter = this
-                    .0
-                    .snapshots
-                    .meter(CopyStage::Loading, contents.length());
-                let mut input = meter.wrap(contents.reader());
-                let restored = applied.state.restore(&mut input);
-                *lock(&this.0.snapshot_bytes) = Some(contents.length());
-                this.0
-                    .snapshots
-                    .copies()
-                    .size()
-                    .set_loaded(contents.length());
-                // The state machine may have ignored or replaced an error, or stopped reading early.
-                io::copy(&mut input, &mut io::sink()).and(restored)
-            };
-            let loaded = catch_panic(|| source(&mut load));
+            let loaded =
+                catch_panic(|| source(&mut |contents| this.load(&mut applied.state, contents)));
             applied.position = position;
-            let restored = loaded.and_then(|()| catch_panic(|| this.commit(&mut applied, true)));
-            let restored = restored.map_err(|source| {
-                let (path, source) = (this.0.snapshots.path(), Arc::new(source));
-                this.fail(StorageError::Restore { path, source })
-            });
+            let restored = loaded
+                .and_then(|()| catch_panic(|| this.commit(&mut applied, true)))
+                .map_err(|source| {
+                    this.fail(StorageError::Restore {
+                        path: this.0.snapshots.path(),
+                        source: Arc::new(source),
+                    })
+                });
             Ok(restored)
         };
-        let restored = self.0.snapshots.runner().run(restore).await;
-        restored.map_err(StorageError::io("load", path))?
+        runner
+            .run(restore)
+            .await
+            .map_err(StorageError::io("load", path))?
+    }
+
+    /// Replaces `state` with the data of a snapshot. This function blocks.
+    fn load(&self, state: &mut S, contents: &Contents) -> io::Result<()> {
+        let length = contents.length();
+        let meter = self.0.snapshots.meter(CopyStage::Loading, length);
+        let mut input = meter.wrap(contents.reader());
+        let restored = state.restore(&mut input);
+
+        *lock(&self.0.snapshot_bytes) = Some(length);
+        self.0.snapshots.copies().size().set_loaded(length);
+
+        // The state machine may have ignored or replaced an error, or stopped reading early.
+        io::copy(&mut input, &mut io::sink())?;
+        restored
     }
 }
 
@@ -339,45 +352,60 @@ where
     /// Returns the position in `batch` and the index of the entry at which a digest is due.
     fn due_digest(&self, batch: &[io::Result<EntryResponder<C>>]) -> Option<(usize, u64)> {
         let after = self.0.digests.due_after()?;
-        batch.iter().enumerate().find_map(|(position, entry)| {
-            let (entry, _) = entry.as_ref().ok()?;
-            let (is_blank, index) = (
-                matches!(entry.payload, EntryPayload::Blank),
-                entry.log_id.index,
-            );
-            (is_blank && index > after).then_some((position, index))
-        })
+        for (position, entry) in batch.iter().enumerate() {
+            if let Ok((entry, _)) = entry
+                && matches!(entry.payload, EntryPayload::Blank)
+                && entry.log_id.index > after
+            {
+                return Some((position, entry.log_id.index));
+            }
+        }
+        None
+    }
+
+    fn has_slow_command(state: &S, batch: &[io::Result<EntryResponder<C>>]) -> bool {
+        batch
+            .iter()
+            .flatten()
+            .any(|(entry, _)| match &entry.payload {
+                EntryPayload::Normal(command) => state.is_slow(command),
+                EntryPayload::Blank | EntryPayload::Membership(_) => false,
+            })
     }
 
     async fn lock_and_apply(&self, batch: Vec<io::Result<EntryResponder<C>>>) -> io::Result<()> {
         // openraft applies an entry as soon as a majority has it. A durable state that got ahead of
         // this node's log in that way would have to be rebuilt after a crash.
-        let last = batch.iter().flatten().next_back();
-        let last = last.map(|(entry, _)| entry.log_id.index);
-        if let (Some(durability), Some(last)) = (&self.0.durability, last) {
-            durability.log.synced(last).await?;
+        let last_index = batch
+            .iter()
+            .flatten()
+            .next_back()
+            .map(|(entry, _)| entry.log_id.index);
+        if let Some(durability) = &self.0.durability
+            && let Some(last_index) = last_index
+        {
+            durability.log.synced(last_index).await?;
         }
+
         let mut applied = Arc::clone(&self.0.applied).write_owned().await;
-        self.0
-            .snapshots
-            .runner()
-            .simulate(SimulatedWork::Apply(self.0.group))
-            .await;
-        let is_slow = |(entry, _): &EntryResponder<C>| match &entry.payload {
-            EntryPayload::Normal(command) => applied.state.is_slow(command),
-            EntryPayload::Blank | EntryPayload::Membership(_) => false,
-        };
-        let is_slow = self.0.may_block || applied.was_slow || batch.iter().flatten().any(is_slow);
-        let (this, runner) = (self.clone(), self.0.snapshots.runner());
+        let runner = self.0.snapshots.runner();
+        runner.simulate(SimulatedWork::Apply(self.0.group)).await;
+
+        let is_slow =
+            self.0.may_block || applied.was_slow || Self::has_slow_command(&applied.state, &batch);
+        let this = self.clone();
         if is_slow {
             let apply = move || this.apply_batch(&mut applied, batch, ApplyResponder::send);
             return runner.run_unsynced(apply).await;
         }
+
         // Respond only after the batch, because waking a task is cheaper on a worker.
         let apply = move |_: &Wakeups| {
             let mut responses = Vec::new();
-            let defer = |responder, response| responses.push((responder, response));
-            Ok((this.apply_batch(&mut applied, batch, defer), responses))
+            let result = this.apply_batch(&mut applied, batch, |responder, response| {
+                responses.push((responder, response));
+            });
+            Ok((result, responses))
         };
         let (result, responses) = runner.run_short(apply).await?;
         for (responder, response) in responses {
@@ -400,8 +428,7 @@ where
             let response = match entry.payload {
                 EntryPayload::Blank => C::R::default(),
                 EntryPayload::Normal(command) => {
-                    let response = catch_panic(|| applied.state.apply(index, command));
-                    response.map_err(|source| {
+                    catch_panic(|| applied.state.apply(index, command)).map_err(|source| {
                         self.fail(StorageError::Apply {
                             group: self.0.group,
                             index,
@@ -420,6 +447,7 @@ where
                 respond(responder, response);
             }
         }
+
         let committed = catch_panic(|| self.commit(applied, false));
         let took = started.elapsed();
         applied.was_slow = took > APPLY_INLINE_MAX;
@@ -470,16 +498,24 @@ where
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         // The large futures are boxed, because openraft keeps room for this one in every group.
-        let (metadata, draft) = (encode::<C>(meta)?, snapshot.into_draft(&self.0.snapshots));
-        let draft = Box::pin(draft).await?;
+        let metadata = encode::<C>(meta)?;
+        let draft = Box::pin(snapshot.into_draft(&self.0.snapshots)).await?;
+
         let is_durable = self.0.durability.is_some();
-        let installed = self.restore(meta.clone(), move |load| match is_durable {
-            // Loading destroys the old state, so a crash in the middle must find the file.
-            true => load(&draft.commit(&metadata, |_| Ok(()))?),
-            // The snapshot is kept only if it loads. Otherwise the group could never start again.
-            false => draft.commit(&metadata, load).map(drop),
+        let installed = self.restore(meta.clone(), move |load| {
+            if is_durable {
+                // Loading destroys the old state, so a crash in the middle must find the file.
+                let contents = draft.commit(&metadata, |_| Ok(()))?;
+                load(&contents)
+            } else {
+                // The snapshot is kept only if it loads. Otherwise the group could never start
+                // again.
+                draft.commit(&metadata, load)?;
+                Ok(())
+            }
         });
         Box::pin(installed).await?;
+
         if is_durable {
             let _turn = self.0.snapshot_turn.lock().await;
             self.replace_file_with_sync().await?;
@@ -492,9 +528,10 @@ where
         let error = match self.current().await {
             Ok(Some((meta, contents))) => {
                 let next_index = meta.last_log_id.next_index();
-                let snapshot = match self.0.digests.is_suspect() {
-                    false => SnapshotData::stored(contents, next_index, self.on_unreadable()),
-                    true => SnapshotData::withheld(),
+                let snapshot = if self.0.digests.is_suspect() {
+                    SnapshotData::withheld()
+                } else {
+                    SnapshotData::stored(contents, next_index, self.on_unreadable())
                 };
                 return Ok(Some(Snapshot { meta, snapshot }));
             }

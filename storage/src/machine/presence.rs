@@ -33,12 +33,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Adds the check that replaces a lost snapshot in the background.
     pub(super) fn add_file_check(&self) -> RestartCheck {
         let shared = Arc::downgrade(&self.0);
-        let check = move || {
-            shared
-                .upgrade()
-                .map_or(Ok(()), |shared| Self(shared).check_file())
-        };
-        self.0.snapshots.add_check(check)
+        self.0.snapshots.add_check(move || match shared.upgrade() {
+            Some(shared) => Self(shared).check_file(),
+            None => Ok(()),
+        })
     }
 
     /// Starts to replace the snapshot if it is lost. Fails if the previous attempt to write one has failed
@@ -54,6 +52,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             return Ok(());
         };
         drop(turn);
+
         let _runtime = self.0.runtime.enter();
         self.on_unreadable().report(&error);
         match failure {
@@ -83,6 +82,9 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             Ok(None) => snapshots.missing(),
             Err(error) => error,
         };
-        (!is_exhausted(&error) && snapshots.is_current()).then_some(error)
+        if is_exhausted(&error) || !snapshots.is_current() {
+            return None;
+        }
+        Some(error)
     }
 }

@@ -292,7 +292,7 @@ async fn snapshot_needs_room_for_its_own_size_and_not_for_the_previous_size() {
         machine.build_snapshot().await.unwrap();
         let error = machine.snapshot_error().map(|error| error.in_full());
         assert_eq!(
-            error.map(|it| it.contains("no room")),
+            error.map(|message| message.contains("no room")),
             (!fits).then_some(true)
         );
     }
@@ -415,7 +415,7 @@ async fn digest_of(entries: &[&str]) -> (u64, Result<u64, String>) {
     let TakenDigest { index, value, .. } = machine.digests().taken().await.unwrap();
     (
         index,
-        value.map(Option::unwrap).map_err(|it| it.to_string()),
+        value.map(Option::unwrap).map_err(|error| error.to_string()),
     )
 }
 

@@ -116,14 +116,18 @@ impl SnapshotDirectory {
     fn replace_lost_id(&self) -> Result<(), LostFile> {
         // The lock keeps two calls from writing the same temporary file.
         let known = lock(&self.id);
-        let Some(id) = known.filter(|_| !lock(&self.owners).is_closed) else {
+        let Some(id) = *known else {
             return Ok(());
         };
+        if lock(&self.owners).is_closed {
+            return Ok(());
+        }
         match self.read_id() {
             Ok(stored) if stored == id => return Ok(()),
             Err(error) if is_exhausted(&error) => return Ok(()),
             Ok(_) | Err(_) => {}
         }
+
         let path = self.disk.path(ID);
         if let Err(error) = self.store_id(id) {
             return Err(LostFile::new(
@@ -136,6 +140,38 @@ impl SnapshotDirectory {
             "the file was missing or damaged, and has been written again"
         );
         Ok(())
+    }
+
+    /// Returns the storage's ID, after creating it if necessary. This function blocks.
+    fn load_id(&self) -> io::Result<StorageId> {
+        let mut known = lock(&self.id);
+        if let Some(id) = *known {
+            return Ok(id);
+        }
+
+        let id = match self.read_id() {
+            Ok(id) => id,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let id = rand::random();
+                self.store_id(id)?;
+                id
+            }
+            Err(error) => return Err(error),
+        };
+        *known = Some(id);
+        Ok(id)
+    }
+
+    /// Returns the total size in bytes of the states that are not durable.
+    fn total_state_bytes(&self) -> u64 {
+        let mut total = 0;
+        self.watch.all_copies().for_each(&mut |_, copies| {
+            let size = copies.size();
+            if !size.is_durable {
+                total += size.bytes;
+            }
+        });
+        total
     }
 
     fn read_id(&self) -> io::Result<StorageId> {
@@ -285,14 +321,18 @@ impl Snapshots {
     pub(crate) fn set_error(&self, error: Option<StorageError>) {
         let owners = lock(&self.directory.owners);
         if self.is_owner(&owners) {
-            let errors = self.directory.watch.snapshot_errors();
-            errors.set(self.group, error);
+            self.directory
+                .watch
+                .snapshot_errors()
+                .set(self.group, error);
         }
     }
 
     fn is_owner(&self, owners: &Owners) -> bool {
-        let is_current = |owner| owners.groups.get(&self.group) == Some(&owner);
-        !owners.is_closed && self.owner.is_some_and(is_current)
+        let Some(owner) = self.owner else {
+            return false;
+        };
+        !owners.is_closed && owners.groups.get(&self.group) == Some(&owner)
     }
 
     /// Returns whether this handle may still change the group's snapshot.
@@ -339,41 +379,26 @@ impl Snapshots {
     /// Returns the storage's ID, after creating it if necessary.
     pub(crate) async fn storage_id(&self) -> io::Result<StorageId> {
         let directory = Arc::clone(&self.directory);
-        let load = move || {
-            let mut known = lock(&directory.id);
-            let id = match known.map_or_else(|| directory.read_id(), Ok) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    let id = rand::random();
-                    directory.store_id(id)?;
-                    id
-                }
-                stored => stored?,
-            };
-            Ok(*known.insert(id))
-        };
-        self.runner().run(load).await
+        self.runner().run(move || directory.load_id()).await
     }
 
     /// Runs `save`, which saves the group's state in memory, once the node has the memory for that.
     pub(crate) async fn in_memory_turn<T>(&self, save: impl Future<Output = T>) -> T {
-        let total = || {
-            let (all, mut total) = (self.directory.watch.all_copies(), 0);
-            all.for_each(&mut |_, copies| {
-                let size = copies.size();
-                total += if size.is_durable { 0 } else { size.bytes };
-            });
-            total
-        };
-        let (turns, bytes) = (&self.directory.memory_turns, self.copies.state_bytes());
-        turns.run(bytes, total, save).await
+        let bytes = self.copies.state_bytes();
+        self.directory
+            .memory_turns
+            .run(bytes, || self.directory.total_state_bytes(), save)
+            .await
     }
 
     /// Starts a new snapshot of `bytes` bytes.
     pub(crate) async fn draft(&self, bytes: u64) -> io::Result<Draft> {
         let watch = &self.directory.watch;
         let margin = watch.margin_for(self.copies.size().is_durable);
-        let claim = watch.claim_leaving(margin, bytes).await;
-        let claim = claim.map_err(|missing| no_room(bytes, Some(missing)))?;
+        let claim = watch
+            .claim_leaving(margin, bytes)
+            .await
+            .map_err(|missing| no_room(bytes, Some(missing)))?;
         self.create(claim, None).await
     }
 
@@ -385,12 +410,14 @@ impl Snapshots {
         if let Some(claim) = self.directory.watch.claim(bytes).await {
             return self.create(claim, None).await;
         }
+
         let turn = Arc::clone(&self.directory.low_space_turn)
             .lock_owned()
             .await;
-        let claim = self.directory.watch.claim(0).await;
-        self.create(claim.ok_or_else(|| no_room(0, None))?, Some(turn))
-            .await
+        let Some(claim) = self.directory.watch.claim(0).await else {
+            return Err(no_room(0, None));
+        };
+        self.create(claim, Some(turn)).await
     }
 
     async fn create(
@@ -398,7 +425,8 @@ impl Snapshots {
         claim: SpaceClaim,
         turn: Option<OwnedMutexGuard<()>>,
     ) -> io::Result<Draft> {
-        let (group, random) = (self.group.get(), rand::random::<u64>());
+        let group = self.group.get();
+        let random = rand::random::<u64>();
         let file = TemporaryFile {
             snapshots: self.clone(),
             name: Some(format!("{group}-{random:016x}{TEMPORARY}")),

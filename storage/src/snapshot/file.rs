@@ -39,11 +39,13 @@ fn block_checksum(position: u64, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
 /// Returns the error for a snapshot of at least `bytes` bytes that might fill the disk. `missing` is the
 /// free space that it lacks, if that is known.
 pub(super) fn no_room(bytes: u64, missing: Option<u64>) -> io::Error {
-    let amount = missing.map(|it| format!(" by {} MiB", it.div_ceil(1 << 20)));
+    let amount = match missing {
+        Some(missing) => format!(" by {} MiB", missing.div_ceil(1 << 20)),
+        None => String::new(),
+    };
     let message = format!(
         "the disk has no room for a snapshot of {bytes} bytes or more in addition to its reserve; \
-         delete data or enlarge the disk{}",
-        amount.unwrap_or_default()
+         delete data or enlarge the disk{amount}"
     );
     io::Error::new(io::ErrorKind::StorageFull, message)
 }
@@ -83,8 +85,10 @@ impl FileWriter {
 
     /// Writes the buffered block. Once this has failed, it always fails.
     fn write_block(&mut self) -> io::Result<()> {
-        if self.failure.is_none() {
-            self.failure = self.try_write_block().err().map(Arc::new);
+        if self.failure.is_none()
+            && let Err(error) = self.try_write_block()
+        {
+            self.failure = Some(Arc::new(error));
         }
         match &self.failure {
             None => Ok(()),
@@ -102,6 +106,7 @@ impl FileWriter {
         {
             return Err(no_room(self.written + length as u64, None));
         }
+
         self.block.extend(block_checksum(self.written, &self.block));
         self.file.write(offset_after(self.written), &self.block)?;
         self.written += length as u64;
@@ -171,15 +176,17 @@ impl Contents {
             return Err(contents.damaged("it is too short"));
         }
         contents.check_header()?;
+
         let end = contents.read(size - TRAILER_BYTES as u64, TRAILER_BYTES)?;
         let mut end = &end[..];
         let metadata_bytes = end.get_u32_le() as usize;
         contents.length = end.get_u64_le();
-        let (owner, checksum) = (end.get_u64_le(), end.get_u32_le());
-        let (start, trailer_bytes) = (offset_after(contents.length), TRAILER_BYTES as u64);
-        if metadata_bytes > CODEC_INPUT_BYTES_MAX
-            || start.checked_add(metadata_bytes as u64 + trailer_bytes) != Some(size)
-        {
+        let owner = end.get_u64_le();
+        let checksum = end.get_u32_le();
+
+        let start = offset_after(contents.length);
+        let expected_size = start.checked_add(metadata_bytes as u64 + TRAILER_BYTES as u64);
+        if metadata_bytes > CODEC_INPUT_BYTES_MAX || expected_size != Some(size) {
             return Err(contents.damaged("its trailer does not match its size"));
         }
         let mut trailer = contents.read(start, metadata_bytes + TRAILER_BYTES - CHECKSUM_BYTES)?;
@@ -195,18 +202,21 @@ impl Contents {
 
     fn check_header(&self) -> io::Result<()> {
         let header = self.read(0, HEADER_BYTES)?;
-        match header.strip_prefix(MAGIC).map(|mut it| it.get_u32_le()) {
-            Some(VERSION) => Ok(()),
-            Some(version) => Err(io::Error::new(
+        let Some(mut rest) = header.strip_prefix(MAGIC) else {
+            return Err(self.damaged("it does not start like a snapshot"));
+        };
+        let version = rest.get_u32_le();
+        if version != VERSION {
+            return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
                     "{} has format version {version}, but this version of Quicraft only reads \
                      format {VERSION}: use the version that wrote it",
                     self.path.display()
                 ),
-            )),
-            None => Err(self.damaged("it does not start like a snapshot")),
+            ));
         }
+        Ok(())
     }
 
     /// Returns the size of the data in bytes.
@@ -249,7 +259,9 @@ impl Contents {
 
     fn damaged(&self, reason: impl Display) -> io::Error {
         let path = self.path.display();
-        let damage = Damage(format!("{path} is damaged, because {reason}"));
+        let damage = Damage {
+            description: format!("{path} is damaged, because {reason}"),
+        };
         io::Error::new(io::ErrorKind::InvalidData, damage)
     }
 }

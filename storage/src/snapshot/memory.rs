@@ -52,7 +52,7 @@ impl MemoryTurns {
 
 fn permits(bytes: u64, total: u64) -> u32 {
     let share = bytes.saturating_mul(SAVED_STATES_DIVISOR * u64::from(PERMITS)) / total.max(1);
-    u32::try_from(share).map_or(PERMITS, |it| it.clamp(1, PERMITS))
+    u32::try_from(share).map_or(PERMITS, |share| share.clamp(1, PERMITS))
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
     /// Saves states with these sizes in MiB and durations in seconds, and returns when each one ends.
     async fn ends<const N: usize>(states: [(u64, u64); N]) -> Vec<u64> {
         let (turns, began) = (MemoryTurns::default(), Instant::now());
-        let total = || states.iter().map(|it| it.0 << 20).sum();
+        let total = || states.iter().map(|state| state.0 << 20).sum();
         let save = async |(mib, seconds): (u64, u64)| {
             let work = async { sleep(Duration::from_secs(seconds)).await };
             turns.run(mib << 20, total, work).await;

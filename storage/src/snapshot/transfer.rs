@@ -24,13 +24,21 @@ use crate::runner::Runner;
 #[derive(Debug)]
 pub struct SnapshotData(Option<Source>);
 
-/// The number in a variant is the index of the first entry after the snapshot.
+/// The origin of a snapshot's data. `next_index` is the first log index after the snapshot.
 #[derive(Debug)]
 enum Source {
-    Stored(Contents, u64, OnUnreadable),
+    Stored {
+        contents: Contents,
+        next_index: u64,
+        on_unreadable: OnUnreadable,
+    },
     Received(Draft),
     /// A snapshot whose file is written when it is opened.
-    Deferred(Writing, u64, OnUnreadable),
+    Deferred {
+        writing: Writing,
+        next_index: u64,
+        on_unreadable: OnUnreadable,
+    },
     /// A snapshot whose file could not be opened, or must not be used.
     Unreadable(io::Error),
 }
@@ -59,8 +67,13 @@ impl OnUnreadable {
     /// Calls the function, and returns the error for the reader of the snapshot.
     pub(crate) fn report(&self, error: &io::Error) -> io::Error {
         // The usual advice for a damaged file, to replace the node, does not apply here.
-        let reason = Damage::of(error).map_or_else(|| error.to_string(), |it| it.0.clone());
-        self.0(&reason);
+        let reason = match Damage::of(error) {
+            Some(damage) => damage.description.clone(),
+            None => error.to_string(),
+        };
+        let Self(start_replacing) = self;
+        start_replacing(&reason);
+
         let message = format!("{reason}; the node is building a new snapshot, so try again");
         io::Error::new(error.kind(), message)
     }
@@ -81,7 +94,11 @@ impl SnapshotData {
         next_index: u64,
         on_unreadable: OnUnreadable,
     ) -> Self {
-        Self(Some(Source::Stored(contents, next_index, on_unreadable)))
+        Self(Some(Source::Stored {
+            contents,
+            next_index,
+            on_unreadable,
+        }))
     }
 
     pub(crate) fn deferred(
@@ -89,8 +106,11 @@ impl SnapshotData {
         next_index: u64,
         on_unreadable: OnUnreadable,
     ) -> Self {
-        let writing = Writing(Mutex::new(write));
-        Self(Some(Source::Deferred(writing, next_index, on_unreadable)))
+        Self(Some(Source::Deferred {
+            writing: Writing(Mutex::new(write)),
+            next_index,
+            on_unreadable,
+        }))
     }
 
     /// Reports that a snapshot's file cannot be opened, and returns data that fails to be read.
@@ -109,11 +129,14 @@ impl SnapshotData {
             Source::Received(draft) => return Ok(draft),
             Source::Unreadable(error) => return Err(error),
             // The application has passed on the snapshot of another state machine.
-            Source::Stored(contents, ..) => contents,
-            Source::Deferred(writing, ..) => writing.finish().await?,
+            Source::Stored { contents, .. } => contents,
+            Source::Deferred { writing, .. } => writing.finish().await?,
         };
         let mut draft = group.draft(contents.length()).await?;
-        let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
+        let copy = move || {
+            io::copy(&mut contents.reader(), draft.data())?;
+            Ok(draft)
+        };
         group.runner().run(copy).await
     }
 }
@@ -141,22 +164,26 @@ struct Reader {
 
 impl Reader {
     async fn next_block(mut self) -> io::Result<Option<(Bytes, Self)>> {
-        let (contents, position) = (self.contents.clone(), self.position);
+        let contents = self.contents.clone();
+        let position = self.position;
         let block = self.runner.run(move || contents.block(position)).await?;
         self.position += block.len() as u64;
         self.meter.add(block.len());
-        for holder in self
-            .follower
-            .map(Holder::Follower)
-            .into_iter()
-            .chain([self.holder])
-        {
-            self.copies.advance(holder, self.next_index, self.position);
+
+        if let Some(follower) = self.follower {
+            self.copies
+                .advance(Holder::Follower(follower), self.next_index, self.position);
         }
+        self.copies
+            .advance(self.holder, self.next_index, self.position);
         if position == 0 {
             self.copies.release(Holder::FirstReader);
         }
-        Ok((!block.is_empty()).then_some((block, self)))
+
+        if block.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some((block, self)))
     }
 }
 
@@ -173,15 +200,20 @@ impl Snapshots {
         follower: Option<NodeId>,
     ) -> io::Result<(u64, Box<dyn AsyncRead + Send + Unpin>)> {
         let (contents, next_index, on_unreadable) = match data.0 {
-            Some(Source::Stored(contents, next_index, on_unreadable)) => {
-                (contents, next_index, on_unreadable)
-            }
-            Some(Source::Deferred(writing, next_index, on_unreadable)) => {
-                (writing.finish().await?, next_index, on_unreadable)
-            }
+            Some(Source::Stored {
+                contents,
+                next_index,
+                on_unreadable,
+            }) => (contents, next_index, on_unreadable),
+            Some(Source::Deferred {
+                writing,
+                next_index,
+                on_unreadable,
+            }) => (writing.finish().await?, next_index, on_unreadable),
             Some(Source::Unreadable(error)) => return Err(error),
             Some(Source::Received(_)) | None => return Err(no_data()),
         };
+
         let length = contents.length();
         let reader = Reader {
             contents,
@@ -193,11 +225,13 @@ impl Snapshots {
             runner: self.runner().clone(),
             meter: self.meter(CopyStage::Sending, length),
         };
-        let blocks = try_unfold(reader, Reader::next_block);
+
         let suspicion = self.suspicion().clone();
-        let blocks = blocks.map(move |block| match suspicion.is_set() {
-            true => Err(suspect()),
-            false => block.map_err(|error| on_unreadable.report(&error)),
+        let blocks = try_unfold(reader, Reader::next_block).map(move |block| {
+            if suspicion.is_set() {
+                return Err(suspect());
+            }
+            block.map_err(|error| on_unreadable.report(&error))
         });
         Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
     }
@@ -222,9 +256,10 @@ impl SnapshotIo for Snapshots {
 
     fn transfer_ended(&self, follower: NodeId, is_complete: bool) {
         let holder = Holder::Follower(follower);
-        match is_complete {
-            true => self.copies().release(holder),
-            false => self.copies().pause(holder, DEFERRED_SNAPSHOT_LIFETIME),
+        if is_complete {
+            self.copies().release(holder);
+        } else {
+            self.copies().pause(holder, DEFERRED_SNAPSHOT_LIFETIME);
         }
     }
 
@@ -233,7 +268,7 @@ impl SnapshotIo for Snapshots {
     }
 
     fn is_deferred(&self, data: &SnapshotData) -> bool {
-        matches!(data.0, Some(Source::Deferred(..)))
+        matches!(data.0, Some(Source::Deferred { .. }))
     }
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {
@@ -262,8 +297,12 @@ impl SnapshotSink for IncomingSnapshot {
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.meter.add(bytes.len());
-        let (mut draft, bytes) = (self.draft.take().ok_or_else(no_data)?, bytes.to_vec());
-        let write = move || draft.data().write_all(&bytes).map(|()| draft);
+        let mut draft = self.draft.take().ok_or_else(no_data)?;
+        let bytes = bytes.to_vec();
+        let write = move || {
+            draft.data().write_all(&bytes)?;
+            Ok(draft)
+        };
         self.draft = Some(self.runner.run(write).await?);
         Ok(())
     }

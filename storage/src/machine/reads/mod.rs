@@ -13,11 +13,11 @@ mod starts;
 mod tests;
 
 use std::any::Any;
+use std::future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use std::{future, mem};
 
 use quicraft_transport::batch;
 use quicraft_transport::task::{detach, spawn_blocking};
@@ -152,9 +152,13 @@ impl<S: Send + Sync + 'static> Reads<S> {
         let mut backlog = lock(&self.backlog);
         backlog.queue.push(read, deadline, Instant::now());
         batch::note_work();
-        if !mem::replace(&mut backlog.is_served, true) {
+        if !backlog.is_served {
+            backlog.is_served = true;
             drop(backlog);
-            detach(&self.runtime, Dispatcher(Some(Arc::clone(self))).run());
+            let dispatcher = Dispatcher {
+                reads: Some(Arc::clone(self)),
+            };
+            detach(&self.runtime, dispatcher.run());
         }
     }
 
@@ -164,12 +168,14 @@ impl<S: Send + Sync + 'static> Reads<S> {
             let are_slow = lock(&self.backlog).queue.mean_duration() > SHORT_WORK_MAX;
             let thread = self.next_thread(are_slow).await;
             let guard = Arc::new(Arc::clone(&self.state).read_owned().await);
+
             let arrived = lock(&self.backlog).queue.arrived();
             let is_waiting = || lock(&self.backlog).queue.departed() < arrived;
             if !is_waiting() {
                 continue;
             }
             self.start(thread, &guard).await;
+
             // The reads that have waited for the lock share it. Each would otherwise wait for a command.
             let start_more = async {
                 while is_waiting() {
@@ -240,11 +246,10 @@ impl<S: Send + Sync + 'static> Reads<S> {
                 let requested = Instant::now();
                 drop(spawn_blocking(move || {
                     let now = Instant::now();
-                    lock(&reads.backlog).starts.record_start(
-                        now - requested,
-                        runnable_threads,
-                        now,
-                    );
+                    let delay = now - requested;
+                    lock(&reads.backlog)
+                        .starts
+                        .record_start(delay, runnable_threads, now);
                     drop(starting);
                     reads.run_turns(&guard, budget);
                 }));
@@ -261,10 +266,14 @@ impl<S: Send + Sync + 'static> Reads<S> {
             drop(permit);
             Ok(())
         }));
-        // If no read has started yet, the CPUs are busy, and another thread would not help.
-        while timeout(SHORT_WORK_MAX, &mut turn).await.is_err()
-            && lock(&self.backlog).queue.departed() == departed
-        {}
+
+        while timeout(SHORT_WORK_MAX, &mut turn).await.is_err() {
+            // If no read has started yet, the CPUs are busy, and another thread would not help.
+            let has_started = lock(&self.backlog).queue.departed() != departed;
+            if has_started {
+                return;
+            }
+        }
     }
 
     /// Runs turns on an extra thread, until no read is left, or something else needs the lock or the
@@ -278,8 +287,11 @@ impl<S: Send + Sync + 'static> Reads<S> {
             if self.run_turn(&guard, &Wakeups::default()) < SHORT_WORK_MAX {
                 return;
             }
-            let cpu_time = thread_cpu_time().zip(cpu_time_before);
-            let cpu_time = cpu_time.map(|(after, before)| after.saturating_sub(before));
+            let cpu_time = match (cpu_time_before, thread_cpu_time()) {
+                (Some(before), Some(after)) => Some(after.saturating_sub(before)),
+                _ => None,
+            };
+
             let mut backlog = lock(&self.backlog);
             backlog.starts.record_slow_turn(cpu_time);
             let may_stay =
@@ -288,6 +300,7 @@ impl<S: Send + Sync + 'static> Reads<S> {
                 return;
             }
             drop(backlog);
+
             // The lock and the budget are fair, so neither can be taken again while others wait for it.
             drop(guard);
             drop(budget);
@@ -308,13 +321,18 @@ impl<S: Send + Sync + 'static> Reads<S> {
         loop {
             let mut backlog = lock(&self.backlog);
             let is_over = now - began >= SHORT_WORK_MAX;
-            let next = (!is_over).then(|| backlog.queue.pop(now)).flatten();
+            let next = if is_over {
+                None
+            } else {
+                backlog.queue.pop(now)
+            };
             let waiting = backlog.queue.len();
             let Some(next) = next else {
                 backlog.queue.record_turn(count, now - began);
                 return now - began;
             };
             drop(backlog);
+
             match next {
                 Next::Run(read) if read.is_abandoned() => {}
                 Next::Run(read) => {
@@ -354,25 +372,28 @@ async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePerm
 }
 
 /// The task that makes sure that the waiting reads are run.
-struct Dispatcher<S>(Option<Arc<Reads<S>>>);
+struct Dispatcher<S> {
+    /// The reads to serve, or `None` once the task has ended normally.
+    reads: Option<Arc<Reads<S>>>,
+}
 
 impl<S: Send + Sync + 'static> Dispatcher<S> {
     async fn run(mut self) {
-        if let Some(reads) = &self.0 {
+        if let Some(reads) = &self.reads {
             tokio::select! {
                 biased;
                 () = reads.dispatch() => {}
                 () = reads.sweep() => {}
             }
         }
-        self.0 = None;
+        self.reads = None;
     }
 }
 
 impl<S> Drop for Dispatcher<S> {
     /// Releases the callers, if the runtime has shut down.
     fn drop(&mut self) {
-        if let Some(reads) = &self.0 {
+        if let Some(reads) = &self.reads {
             let mut backlog = lock(&reads.backlog);
             backlog.is_served = false;
             let abandoned = backlog.queue.sweep(Instant::now(), |_| true);
