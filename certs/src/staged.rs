@@ -154,6 +154,12 @@ impl StagedFiles {
 
 impl Staged {
     fn move_to_target(&self, overwrite: Overwrite) -> Result<Progress, WriteError> {
+        debug_assert_eq!(
+            self.progress,
+            Progress::Temporary,
+            "a file is moved only once"
+        );
+
         let Self {
             temporary, target, ..
         } = self;

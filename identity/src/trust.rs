@@ -247,6 +247,12 @@ impl Trust {
         anchor: &TrustAnchor<'_>,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
+        debug_assert_eq!(
+            self.anchors.len(),
+            self.periods.len(),
+            "each CA has one period"
+        );
+
         let mut verdict = Err(webpki::Error::UnknownIssuer);
         for (known, period) in self.anchors.iter().zip(&self.periods) {
             if known.subject != anchor.subject

@@ -508,7 +508,12 @@ impl SpaceClaim {
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
-        lock(&self.disk.0.state).claimed -= self.bytes;
+        let mut state = lock(&self.disk.0.state);
+        debug_assert!(
+            self.bytes <= state.claimed,
+            "the total includes every claim"
+        );
+        state.claimed -= self.bytes;
     }
 }
 

@@ -84,6 +84,10 @@ impl ShortWork {
 
     fn push(self: &Arc<Self>, runtime: &Handle, job: Job) {
         let mut jobs = lock(&self.0);
+        debug_assert!(
+            jobs.is_served || jobs.waiting.is_empty(),
+            "waiting jobs have a server"
+        );
         jobs.waiting.push_back(job);
         batch::note_work();
         if !jobs.is_served {

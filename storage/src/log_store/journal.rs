@@ -75,6 +75,9 @@ impl Journal {
 
     /// Writes the buffered records. They are durable after the next [`Journal::sync`].
     pub(super) fn write(&mut self) -> Result<(), LogStoreError> {
+        debug_assert!(self.synced <= self.end, "only written records are synced");
+        debug_assert!(self.end <= self.filled, "the records end within the file");
+
         let end = self.end + self.next.len();
         if end >= self.filled {
             // This is the last chance to notice that another program has shortened the file. If the disk

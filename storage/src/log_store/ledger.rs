@@ -158,6 +158,7 @@ impl Ledger {
         for queued in batch() {
             self.apply(queued, &mut places);
         }
+        debug_assert_eq!(places.len(), 0, "every written record is in the index");
         self.evict();
 
         // No write may follow a purge, for example if writes are refused for lack of space.

@@ -79,6 +79,7 @@ impl Wakeup {
     }
 
     fn is_scheduled(&self, when: When) -> &AtomicBool {
+        debug_assert_ne!(when, When::Now, "an immediate wake-up is never scheduled");
         match when {
             When::Later => &self.is_delay_scheduled,
             _ => &self.is_batch_scheduled,

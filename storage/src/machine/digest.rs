@@ -231,6 +231,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                     }
                 }
             }
+            debug_assert!(
+                matches!(*digests.0.stage.borrow(), Stage::Running),
+                "only this task ends a running digest"
+            );
             digests.advance(|_| true, Stage::Done(taken));
         }));
     }

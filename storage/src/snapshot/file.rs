@@ -101,6 +101,11 @@ impl FileWriter {
         if length == 0 {
             return Ok(());
         }
+        debug_assert!(
+            self.written.is_multiple_of(BLOCK_BYTES as u64),
+            "only the last block may be short"
+        );
+
         if let Some(claim) = &mut self.claim
             && !claim.extend(self.written, length as u64)
         {
@@ -227,6 +232,11 @@ impl Contents {
     /// Reads and verifies the block whose data starts at `position`. The block is empty at the end
     /// of the data.
     pub(super) fn block(&self, position: u64) -> io::Result<Bytes> {
+        debug_assert!(
+            position.is_multiple_of(BLOCK_BYTES as u64) || position == self.length,
+            "a read starts at a block or at the end"
+        );
+
         let rest = usize::try_from(self.length - position).unwrap_or(usize::MAX);
         let length = rest.min(BLOCK_BYTES);
         if length == 0 {

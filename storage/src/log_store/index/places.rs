@@ -105,6 +105,11 @@ impl Places {
     /// Removes the entries in `indexes`, and returns their locations. The range must be at the
     /// start or the end of the log.
     pub(crate) fn remove(&mut self, indexes: Range<u64>) -> Vec<Place> {
+        debug_assert!(
+            indexes.start == 0 || indexes.end == u64::MAX,
+            "removing from the middle would shift later entries"
+        );
+
         let start = self.before(indexes.start);
         let end = self.before(indexes.end);
         self.bytes -= self.sum(start..end);

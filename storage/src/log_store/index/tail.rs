@@ -80,6 +80,10 @@ impl Tail {
                 return;
             }
             Kind::Entry => {
+                debug_assert!(
+                    self.held.back().is_none_or(|last| last.index + 1 == index),
+                    "cached entries have consecutive indexes"
+                );
                 if range.is_empty() {
                     range.start = index;
                 }

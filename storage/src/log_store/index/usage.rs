@@ -96,6 +96,12 @@ impl Usage {
 
     /// Forgets the segments before `oldest`, which have been deleted.
     pub(crate) fn forget_before(&mut self, oldest: u32) {
+        debug_assert!(
+            self.segments
+                .range(..oldest)
+                .all(|(_, bytes)| bytes.live == 0),
+            "a deleted segment has no live entries"
+        );
         self.segments = self.segments.split_off(&oldest);
     }
 

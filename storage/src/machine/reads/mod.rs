@@ -150,6 +150,10 @@ impl<S: Send + Sync + 'static> Reads<S> {
 
     fn push(self: &Arc<Self>, read: Box<dyn Read<S>>, deadline: Option<Instant>) {
         let mut backlog = lock(&self.backlog);
+        debug_assert!(
+            backlog.is_served || backlog.queue.len() == 0,
+            "waiting reads have a dispatcher"
+        );
         backlog.queue.push(read, deadline, Instant::now());
         batch::note_work();
         if !backlog.is_served {
