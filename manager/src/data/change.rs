@@ -177,7 +177,7 @@ pub enum GroupRefusal {
         node: u64,
     },
     /// The node lags too far behind to become the leader, or is not responding.
-    #[error("node {node} {}", behind(entries))]
+    #[error("node {node} {}", describe_lag(entries))]
     Lagging {
         /// The ID of the lagging node.
         node: u64,
@@ -185,7 +185,10 @@ pub enum GroupRefusal {
         entries: Option<u64>,
     },
     /// The target of a leadership transfer did not become the leader in time.
-    #[error("node {to} did not take leadership within {waited:.1?}{}", led(leader))]
+    #[error(
+        "node {to} did not take leadership within {waited:.1?}{}",
+        describe_leader(leader)
+    )]
     NotTransferred {
         /// The target's node ID.
         to: u64,
@@ -217,18 +220,18 @@ pub enum GroupRefusal {
     },
 }
 
-fn behind(entries: &Option<u64>) -> String {
-    entries.map_or_else(
-        || "is not responding".to_owned(),
-        |entries| format!("lacks {entries} entries"),
-    )
+fn describe_lag(entries: &Option<u64>) -> String {
+    match entries {
+        Some(entries) => format!("lacks {entries} entries"),
+        None => "is not responding".to_owned(),
+    }
 }
 
-fn led(leader: &Option<u64>) -> String {
-    leader.map_or_else(
-        || "; no leader is known".to_owned(),
-        |leader| format!("; node {leader} leads"),
-    )
+fn describe_leader(leader: &Option<u64>) -> String {
+    match leader {
+        Some(leader) => format!("; node {leader} leads"),
+        None => "; no leader is known".to_owned(),
+    }
 }
 
 impl GroupRefusal {

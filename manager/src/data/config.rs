@@ -319,69 +319,38 @@ impl RaftManagerConfig {
     ///
     /// Returns an [`InvalidConfig`] that names the first invalid setting.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
-        let counts = [
-            ("requests_max", self.requests_max),
-            ("parallelism", self.parallelism),
-            ("drain_parallelism", self.drain_parallelism),
-            ("moves_per_node_max", self.moves_per_node_max),
-        ];
-        // Larger values would panic later, by overflowing a semaphore or, for the durations below,
-        // the clock.
-        for (setting, value) in counts {
-            if value == 0 {
-                return Err(InvalidConfig::Zero { setting });
-            }
-            if value > COUNT_MAX {
-                let (value, limit) = (value.to_string(), COUNT_MAX.to_string());
-                return Err(InvalidConfig::TooLarge {
-                    setting,
-                    value,
-                    limit,
-                });
-            }
+        check_count("requests_max", self.requests_max)?;
+        check_count("parallelism", self.parallelism)?;
+        check_count("drain_parallelism", self.drain_parallelism)?;
+        check_count("moves_per_node_max", self.moves_per_node_max)?;
+
+        check_positive_duration("retry_min", self.retry_min)?;
+        // `retry_max` is checked against `retry_min` below.
+        check_duration("retry_max", self.retry_max)?;
+        check_positive_duration("shutdown_timeout", self.shutdown_timeout)?;
+        check_positive_duration("ask_timeout", self.ask_timeout)?;
+        check_positive_duration("step_timeout", self.step_timeout)?;
+        check_positive_duration("change_timeout", self.change_timeout)?;
+        check_duration("founding_patience", self.founding_patience)?;
+        check_positive_duration("watch_interval", self.watch_interval)?;
+        check_positive_duration("transfer_timeout", self.transfer_timeout)?;
+        check_duration("drain_timeout", self.drain_timeout)?;
+        check_positive_duration("candidate_silence_max", self.candidate_silence_max)?;
+        check_positive_duration("failure_timeout_min", self.failure_timeout_min)?;
+        check_positive_duration("health_grace", self.health_grace)?;
+        check_positive_duration("disk_deadline", self.disk_deadline)?;
+        check_duration("rebalance_delay", self.rebalance_delay)?;
+        if let Some(interval) = self.compare_interval {
+            check_positive_duration("compare_interval", interval)?;
         }
-        let times = [
-            ("retry_min", self.retry_min),
-            ("retry_max", self.retry_max),
-            ("shutdown_timeout", self.shutdown_timeout),
-            ("ask_timeout", self.ask_timeout),
-            ("step_timeout", self.step_timeout),
-            ("change_timeout", self.change_timeout),
-            ("founding_patience", self.founding_patience),
-            ("watch_interval", self.watch_interval),
-            ("transfer_timeout", self.transfer_timeout),
-            ("drain_timeout", self.drain_timeout),
-            ("candidate_silence_max", self.candidate_silence_max),
-            ("failure_timeout_min", self.failure_timeout_min),
-            ("health_grace", self.health_grace),
-            ("disk_deadline", self.disk_deadline),
-            ("rebalance_delay", self.rebalance_delay),
-        ];
-        let interval = self.compare_interval.map(|it| ("compare_interval", it));
-        let rebuild = self.rebuild_after.map(|it| ("rebuild_after", it));
-        for (setting, time) in times.into_iter().chain(interval).chain(rebuild) {
-            // These may be zero. `retry_max` is checked against `retry_min` below.
-            let may_be_zero = [
-                "retry_max",
-                "founding_patience",
-                "drain_timeout",
-                "rebalance_delay",
-            ];
-            if time.is_zero() && !may_be_zero.contains(&setting) {
-                return Err(InvalidConfig::Zero { setting });
-            }
-            if time > WAIT_MAX {
-                let (value, limit) = (format!("{time:?}"), format!("{WAIT_MAX:?}"));
-                return Err(InvalidConfig::TooLarge {
-                    setting,
-                    value,
-                    limit,
-                });
-            }
+        if let Some(delay) = self.rebuild_after {
+            check_positive_duration("rebuild_after", delay)?;
         }
+
         if self.log_bytes_max == 0 {
-            let setting = "log_bytes_max";
-            return Err(InvalidConfig::Zero { setting });
+            return Err(InvalidConfig::Zero {
+                setting: "log_bytes_max",
+            });
         }
         if self.retry_min > self.retry_max {
             return Err(InvalidConfig::Retry {
@@ -391,6 +360,41 @@ impl RaftManagerConfig {
         }
         Ok(())
     }
+}
+
+/// Checks that a concurrency limit is positive, and cannot overflow a semaphore.
+fn check_count(setting: &'static str, value: usize) -> Result<(), InvalidConfig> {
+    if value == 0 {
+        return Err(InvalidConfig::Zero { setting });
+    }
+    if value > COUNT_MAX {
+        return Err(InvalidConfig::TooLarge {
+            setting,
+            value: value.to_string(),
+            limit: COUNT_MAX.to_string(),
+        });
+    }
+    Ok(())
+}
+
+/// Checks that a duration cannot overflow the clock.
+fn check_duration(setting: &'static str, value: Duration) -> Result<(), InvalidConfig> {
+    if value > WAIT_MAX {
+        return Err(InvalidConfig::TooLarge {
+            setting,
+            value: format!("{value:?}"),
+            limit: format!("{WAIT_MAX:?}"),
+        });
+    }
+    Ok(())
+}
+
+/// Checks that a duration is positive, and cannot overflow the clock.
+fn check_positive_duration(setting: &'static str, value: Duration) -> Result<(), InvalidConfig> {
+    if value.is_zero() {
+        return Err(InvalidConfig::Zero { setting });
+    }
+    check_duration(setting, value)
 }
 
 #[cfg(test)]

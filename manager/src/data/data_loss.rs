@@ -119,8 +119,11 @@ pub(crate) fn data_loss(
     copies: &[GroupCopy],
     chosen: Option<GroupCopy>,
 ) -> DataLoss {
-    let has_copy = |node: &&u64| copies.iter().any(|copy| copy.node == Some(**node));
-    let is_majority = |set: &BTreeSet<u64>| set.iter().filter(has_copy).count() * 2 > set.len();
+    let has_copy = |node: u64| copies.iter().any(|copy| copy.node == Some(node));
+    let is_majority = |set: &BTreeSet<u64>| {
+        let survivors = set.iter().filter(|&&node| has_copy(node)).count();
+        survivors * 2 > set.len()
+    };
     let has_every_commit = !voters.is_empty() && voters.iter().all(is_majority);
     match chosen {
         None => DataLoss::Everything,
@@ -131,9 +134,10 @@ pub(crate) fn data_loss(
 
 fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
     let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
-    match items.is_empty() {
-        true => "none".to_owned(),
-        false => items.join(", "),
+    if items.is_empty() {
+        "none".to_owned()
+    } else {
+        items.join(", ")
     }
 }
 
@@ -156,21 +160,44 @@ impl fmt::Display for DataLoss {
     }
 }
 
+/// One line of the table of groups.
+struct TableRow {
+    name: String,
+    voters: String,
+    copies: String,
+    loss: String,
+}
+
 fn write_table(f: &mut fmt::Formatter<'_>, groups: &[GroupRecovery]) -> fmt::Result {
-    let titles = ["GROUP", "VOTERS", "LAST ENTRY", "MAY LOSE"].map(str::to_owned);
-    let groups = groups.iter().map(|it| {
-        let (name, loss) = (it.name.to_string(), it.loss.to_string());
-        let voters = match it.voters.is_empty() {
-            true => "unknown".to_owned(),
-            false => list(&it.voters),
+    let mut rows = vec![TableRow {
+        name: "GROUP".to_owned(),
+        voters: "VOTERS".to_owned(),
+        copies: "LAST ENTRY".to_owned(),
+        loss: "MAY LOSE".to_owned(),
+    }];
+    for group in groups {
+        let voters = if group.voters.is_empty() {
+            "unknown".to_owned()
+        } else {
+            list(&group.voters)
         };
-        [name, voters, list(&it.copies), loss]
-    });
-    let rows: Vec<_> = [titles].into_iter().chain(groups).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
-    let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
-    for [name, voters, copies, loss] in &rows {
-        write!(f, "\n{name:a$}  {voters:b$}  {copies:c$}  {loss}")?;
+        rows.push(TableRow {
+            name: group.name.to_string(),
+            voters,
+            copies: list(&group.copies),
+            loss: group.loss.to_string(),
+        });
+    }
+
+    let name_width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0);
+    let voters_width = rows.iter().map(|row| row.voters.len()).max().unwrap_or(0);
+    let copies_width = rows.iter().map(|row| row.copies.len()).max().unwrap_or(0);
+    for row in &rows {
+        write!(
+            f,
+            "\n{:name_width$}  {:voters_width$}  {:copies_width$}  {}",
+            row.name, row.voters, row.copies, row.loss
+        )?;
     }
     Ok(())
 }
@@ -196,13 +223,16 @@ impl fmt::Display for RepairReport {
         for group in &self.groups {
             write_bad_replicas(f, group)?;
         }
-        let mut skipped = self.skipped.values();
-        skipped.try_for_each(|reason| write!(f, "\nNot repaired yet: {reason}."))
+        for reason in self.skipped.values() {
+            write!(f, "\nNot repaired yet: {reason}.")?;
+        }
+        Ok(())
     }
 }
 
 fn write_bad_replicas(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt::Result {
-    let (name, source) = (&group.name, group.chosen.and_then(|it| it.node));
+    let name = &group.name;
+    let source = group.chosen.and_then(|copy| copy.node);
     if let Some(node) = group.failed {
         write!(
             f,
@@ -215,15 +245,18 @@ fn write_bad_replicas(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt:
             f,
             "\nThe replica of {name} on node {node} is outvoted or damaged"
         )?;
-        f.write_str(match source == Some(node) {
-            true => {
+        if source == Some(node) {
+            f.write_str(
                 ", so the group would continue with A WRONG STATE. Pass a backup, which a \
-                 cluster on protocol version 8 or later prefers to this replica."
-            }
-            false => ", so the group does not continue from it.",
-        })?;
+                 cluster on protocol version 8 or later prefers to this replica.",
+            )?;
+        } else {
+            f.write_str(", so the group does not continue from it.")?;
+        }
     }
-    if let Some(node) = source.filter(|node| group.disputed.contains(node)) {
+    if let Some(node) = source
+        && group.disputed.contains(&node)
+    {
         write!(
             f,
             "\nThe replica of {name} on node {node} differs from another replica, so the group MAY \
@@ -276,7 +309,7 @@ mod tests {
         let last_index = 9;
         let copies = holders.iter().map(|&node| GroupCopy { node, last_index });
         let copies: Vec<_> = copies.collect();
-        data_loss(&Vec::from_iter(sets), &copies, copies.first().copied())
+        data_loss(&sets.collect::<Vec<_>>(), &copies, copies.first().copied())
     }
 
     #[test]

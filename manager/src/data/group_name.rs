@@ -35,8 +35,10 @@ pub struct InvalidGroupName {
 
 impl InvalidGroupName {
     fn new(name: &str, reason: &'static str) -> Self {
-        let name = name.chars().take(80).collect();
-        Self { name, reason }
+        Self {
+            name: name.chars().take(80).collect(),
+            reason,
+        }
     }
 }
 
@@ -49,9 +51,8 @@ impl GroupName {
     /// [`GroupName`].
     pub fn single(family: &str) -> Result<Self, InvalidGroupName> {
         check_family(family).map_err(|reason| InvalidGroupName::new(family, reason))?;
-        let family = family.to_owned();
         Ok(Self {
-            family,
+            family: family.to_owned(),
             shard: None,
         })
     }
@@ -83,8 +84,8 @@ impl GroupName {
         };
         let invalid = |reason| InvalidGroupName::new(name, reason);
         check_family(family).map_err(invalid)?;
-        let digits = !shard.is_empty() && shard.bytes().all(|byte| byte.is_ascii_digit());
-        if !digits {
+        let is_number = !shard.is_empty() && shard.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_number {
             return Err(invalid("there is no number after the `/`"));
         }
         if shard.len() > 1 && shard.starts_with('0') {

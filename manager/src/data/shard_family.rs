@@ -63,15 +63,16 @@ impl ShardFamily {
     /// Returns a [`NewFamilyError`] if the name or the shard count is invalid.
     pub fn new(name: &str, shards: u32) -> Result<Self, NewFamilyError> {
         GroupName::single(name)?;
-        let invalid = || InvalidShardCount {
-            family: name.to_owned(),
-            count: shards,
-        };
-        let shards = NonZeroU32::new(shards)
-            .filter(|shards| shards.get() <= SHARDS_MAX)
-            .ok_or_else(invalid)?;
-        let name = name.to_owned();
-        Ok(Self { name, shards })
+        match NonZeroU32::new(shards) {
+            Some(shards) if shards.get() <= SHARDS_MAX => Ok(Self {
+                name: name.to_owned(),
+                shards,
+            }),
+            _ => Err(NewFamilyError::Count(InvalidShardCount {
+                family: name.to_owned(),
+                count: shards,
+            })),
+        }
     }
 
     /// Returns the family's name.
@@ -109,9 +110,8 @@ impl ShardFamily {
     pub fn group(&self, shard: u32) -> Result<GroupName, ShardOutOfRange> {
         let last = self.shards() - 1;
         if shard > last {
-            let family = self.name.clone();
             return Err(ShardOutOfRange {
-                family,
+                family: self.name.clone(),
                 shard,
                 last,
             });

@@ -18,22 +18,22 @@ use serde::{Deserialize as _, Deserializer, Serializer};
 
 /// Serializes a `u128`. Writes it as bytes if the target is serde's internal buffer for `tag`,
 /// `untagged` and `flatten`, which does not support `u128`.
-pub(crate) fn serialize<S: Serializer>(id: &u128, into: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(id: &u128, serializer: S) -> Result<S::Ok, S::Error> {
     if type_name::<S>().contains("::ContentSerializer") {
-        into.serialize_bytes(&id.to_be_bytes())
+        serializer.serialize_bytes(&id.to_be_bytes())
     } else {
-        into.serialize_u128(*id)
+        serializer.serialize_u128(*id)
     }
 }
 
 /// Deserializes a `u128`. This also works from serde's internal buffer for `tag`, `untagged` and
 /// `flatten`, which does not support `u128`.
-pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
     let name = type_name::<D>();
     if name.contains("::ContentDeserializer") || name.contains("::ContentRefDeserializer") {
-        from.deserialize_any(Buffered)
+        deserializer.deserialize_any(Buffered)
     } else {
-        u128::deserialize(from)
+        u128::deserialize(deserializer)
     }
 }
 
@@ -54,8 +54,10 @@ impl<'de> Visitor<'de> for Buffered {
 
     /// MessagePack writes a `u128` as 16 big-endian bytes.
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<u128, E> {
-        let id = bytes.try_into().map(u128::from_be_bytes);
-        id.map_err(|_| E::invalid_length(bytes.len(), &self))
+        match bytes.try_into() {
+            Ok(array) => Ok(u128::from_be_bytes(array)),
+            Err(_) => Err(E::invalid_length(bytes.len(), &self)),
+        }
     }
 
     /// JSON writes the 16 big-endian bytes of a `u128` as a list of numbers.

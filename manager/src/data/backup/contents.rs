@@ -94,8 +94,10 @@ pub struct BackupSummary {
 impl BackupSummary {
     /// Returns the groups for which the backup has no data.
     pub fn missing(&self) -> impl Iterator<Item = &GroupName> {
-        let missing = self.groups.iter().filter(|it| it.last_index.is_none());
-        missing.map(|it| &it.name)
+        self.groups
+            .iter()
+            .filter(|group| group.last_index.is_none())
+            .map(|group| &group.name)
     }
 }
 
@@ -192,8 +194,10 @@ impl fmt::Debug for GroupSnapshot {
 impl GroupSnapshot {
     /// Creates a snapshot without bytes.
     pub(crate) fn empty(head: GroupHead) -> Self {
-        let chunks = stream::empty().boxed();
-        Self { head, chunks }
+        Self {
+            head,
+            chunks: stream::empty().boxed(),
+        }
     }
 
     /// Creates the snapshot of a group that has the Raft state `raft`, without bytes so far.
@@ -220,7 +224,10 @@ impl GroupSnapshot {
             let size = source.limit().min(READ_BYTES);
             let mut chunk = vec![0; usize::try_from(size).map_err(io::Error::other)?];
             source.read_exact(&mut chunk).await?;
-            Ok((size > 0).then(|| (Bytes::from(chunk), source)))
+            if size == 0 {
+                return Ok(None);
+            }
+            Ok(Some((Bytes::from(chunk), source)))
         });
         self.chunks = chunks.boxed();
         Ok(self)
@@ -254,8 +261,9 @@ const MESSAGE_PACK: u8 = 0;
 /// Works like [`encode`] for one of this module's types, which never needs another encoding than
 /// MessagePack. The other encodings would take longer to compile than the rest of the module.
 fn encode_own<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
-    let bytes = LargeValue::encode(value).and_then(|it| it.verify_with(decode_own));
-    let bytes = bytes.map_err(io::Error::other)?;
+    let bytes = LargeValue::encode(value)
+        .and_then(|encoded| encoded.verify_with(decode_own))
+        .map_err(io::Error::other)?;
     Ok([&[MESSAGE_PACK][..], &bytes].concat().into())
 }
 
@@ -274,13 +282,14 @@ fn decode_tagged_own<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
     let mut bytes = BytesMut::new();
     let encoder = ValueEncoder::new(ValueForm::Named, PROTOCOL_VERSION);
-    let encoded = encoder.encode(value, PAYLOAD_BYTES_MAX, &mut bytes);
-    encoded.map_err(io::Error::other)?;
+    encoder
+        .encode(value, PAYLOAD_BYTES_MAX, &mut bytes)
+        .map_err(io::Error::other)?;
     Ok(bytes.freeze())
 }
 
 /// Decodes the output of [`encode`].
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let decoded = decode_value(ValueForm::Named, bytes);
-    decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    decode_value(ValueForm::Named, bytes)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

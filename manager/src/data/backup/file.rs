@@ -20,22 +20,29 @@ pub(crate) type Input = StreamReader<BoxStream<'static, io::Result<Bytes>>, Byte
 /// Opens the regular file at `path`.
 pub(super) async fn open(path: &Path) -> io::Result<Input> {
     let path = path.to_owned();
-    let file = spawn_blocking(move || {
-        let file = File::open(path)?;
-        let reason = "it has to be read twice, so it must be a regular file and not a pipe";
-        match file.metadata()?.is_file() {
-            true => Ok(file),
-            false => Err(io::Error::new(io::ErrorKind::InvalidInput, reason)),
-        }
-    });
-    let blocks = stream::try_unfold(file.await??, |file| async move {
+    let file = spawn_blocking(move || open_regular_file(&path)).await??;
+    let blocks = stream::try_unfold(file, |file| async move {
         spawn_blocking(move || next_block(file)).await?
     });
     Ok(StreamReader::new(blocks.fuse().boxed()))
 }
 
+fn open_regular_file(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "it has to be read twice, so it must be a regular file and not a pipe",
+        ));
+    }
+    Ok(file)
+}
+
 fn next_block(file: File) -> io::Result<Option<(Bytes, File)>> {
     let mut block = Vec::new();
     (&file).take(BLOCK_BYTES).read_to_end(&mut block)?;
-    Ok((!block.is_empty()).then(|| (block.into(), file)))
+    if block.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some((block.into(), file)))
 }

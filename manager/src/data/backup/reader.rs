@@ -28,7 +28,8 @@ pub async fn verify(
     input: impl AsyncRead + Unpin,
     inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
 ) -> Result<BackupSummary, BackupError> {
-    Ok(scan(input, inspect).await?.0)
+    let (summary, _) = scan(input, inspect).await?;
+    Ok(summary)
 }
 
 async fn scan(
@@ -36,7 +37,8 @@ async fn scan(
     mut inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
 ) -> Result<(BackupSummary, Vec<GroupHead>), BackupError> {
     let (mut reader, header) = Reader::open(input).await?;
-    let (mut heads, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut heads = Vec::new();
+    let mut ids = BTreeSet::new();
     while let Some(head) = reader.next_group().await? {
         if heads.len() == header.groups || !ids.insert(head.group.id) {
             return Err(reader.damaged(format!("group {} is unexpected", head.group.name)));
@@ -47,6 +49,7 @@ async fn scan(
             groups: header.groups,
             bytes: 0,
         };
+        // The empty slice tells `inspect` that a new group begins.
         let mut next = Some(Vec::new());
         while let Some(chunk) = next {
             progress.bytes += chunk.len() as u64;
@@ -108,7 +111,8 @@ impl BackupFile {
     /// Reads only the header of the file at `path`.
     pub(crate) async fn header(path: &Path) -> Result<BackupHeader, BackupError> {
         let file = file::open(path).await.map_err(BackupError::Read)?;
-        Ok(Reader::open(file).await?.1)
+        let (_, header) = Reader::open(file).await?;
+        Ok(header)
     }
 
     /// Starts to read the file again.
@@ -134,9 +138,15 @@ pub(crate) struct Reader<R> {
     offset: u64,
     checksum: [u8; 32],
     /// The number of bytes of the current snapshot that have not been read yet.
-    left: u64,
+    unread_snapshot_bytes: u64,
     /// The frame that followed the current group's last entry.
-    ahead: Option<(u8, Vec<u8>)>,
+    peeked: Option<Frame>,
+}
+
+/// A frame whose checksum has been verified.
+struct Frame {
+    kind: u8,
+    payload: Vec<u8>,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -147,23 +157,25 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             length: 0,
             offset: 0,
             checksum: [0; 32],
-            left: 0,
-            ahead: None,
+            unread_snapshot_bytes: 0,
+            peeked: None,
         };
         // A file that ends inside the magic number is reported as truncated by the next read.
-        if !MAGIC.starts_with(&reader.at_most(MAGIC.len()).await?) {
+        let magic = reader.read_up_to(MAGIC.len()).await?;
+        if !MAGIC.starts_with(&magic) {
             return Err(BackupError::NotABackup);
         }
-        let found = u32::from_le_bytes(reader.array().await?);
+
+        let found = u32::from_le_bytes(reader.read_array().await?);
         if found != FORMAT_VERSION {
             return Err(BackupError::Version { found });
         }
-        let header = match reader.frame().await? {
-            (kind::HEADER, payload) => {
-                BackupHeader::decode(&payload).map_err(|error| reader.damaged(error))?
-            }
-            _ => return Err(reader.damaged("the header is missing")),
-        };
+
+        let frame = reader.read_frame().await?;
+        if frame.kind != kind::HEADER {
+            return Err(reader.damaged("the header is missing"));
+        }
+        let header = BackupHeader::decode(&frame.payload).map_err(|error| reader.damaged(error))?;
         Ok((reader, header))
     }
 
@@ -171,80 +183,95 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// the backup.
     pub(crate) async fn next_group(&mut self) -> Result<Option<GroupHead>, BackupError> {
         while self.next_entry().await?.is_some() {}
-        match self.frame().await? {
-            (kind::GROUP, payload) => {
-                let head = GroupHead::decode(&payload).map_err(|error| self.damaged(error))?;
-                self.left = head.group.snapshot_bytes;
+
+        let frame = self.read_frame().await?;
+        match frame.kind {
+            kind::GROUP => {
+                let head =
+                    GroupHead::decode(&frame.payload).map_err(|error| self.damaged(error))?;
+                self.unread_snapshot_bytes = head.group.snapshot_bytes;
                 Ok(Some(head))
             }
-            (kind::END, _) if self.at_most(1).await?.is_empty() => Ok(None),
-            (kind::END, _) => Err(self.damaged("data follows the end of the backup")),
-            (kind, _) => Err(self.damaged(format!("a record of kind {kind} is unexpected"))),
+            kind::END => {
+                let trailing = self.read_up_to(1).await?;
+                if !trailing.is_empty() {
+                    return Err(self.damaged("data follows the end of the backup"));
+                }
+                Ok(None)
+            }
+            kind => Err(self.damaged(format!("a record of kind {kind} is unexpected"))),
         }
     }
 
     /// Returns the next part of the current group's snapshot.
     pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
-        if self.left == 0 {
+        if self.unread_snapshot_bytes == 0 {
             return Ok(None);
         }
-        let (kind, chunk) = self.frame().await?;
-        let left = self.left.checked_sub(chunk.len() as u64);
-        let left = left.filter(|_| kind == kind::CHUNK);
-        self.left = left.ok_or_else(|| self.damaged("a snapshot has the wrong length"))?;
-        Ok(Some(chunk))
+
+        let frame = self.read_frame().await?;
+        let length = frame.payload.len() as u64;
+        if frame.kind != kind::CHUNK || length > self.unread_snapshot_bytes {
+            return Err(self.damaged("a snapshot has the wrong length"));
+        }
+        self.unread_snapshot_bytes -= length;
+        Ok(Some(frame.payload))
     }
 
     /// Skips the rest of the current group's snapshot, and returns the group's next encoded entry.
     pub(crate) async fn next_entry(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
         while self.next_chunk().await?.is_some() {}
-        match self.frame().await? {
-            (kind::ENTRY, entry) => Ok(Some(entry)),
-            other => {
-                self.ahead = Some(other);
-                Ok(None)
-            }
+
+        let frame = self.read_frame().await?;
+        if frame.kind != kind::ENTRY {
+            self.peeked = Some(frame);
+            return Ok(None);
         }
+        Ok(Some(frame.payload))
     }
 
-    async fn frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
-        if let Some(frame) = self.ahead.take() {
+    async fn read_frame(&mut self) -> Result<Frame, BackupError> {
+        if let Some(frame) = self.peeked.take() {
             return Ok(frame);
         }
+
         self.offset = self.length;
-        let start: [u8; 5] = self.array().await?;
+        let start: [u8; 5] = self.read_array().await?;
         let [kind, length @ ..] = start;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
         if length > payload_max(kind) {
             return Err(self.damaged(format!("a record claims to have {length} bytes")));
         }
+
         // A short payload is reported as truncated by the next read.
-        let payload = self.at_most(length).await?;
+        let payload = self.read_up_to(length).await?;
         self.checksum = checksum(&self.checksum, start, &payload);
-        if self.array::<32>().await? != self.checksum {
+        if self.read_array::<32>().await? != self.checksum {
             return Err(self.damaged("the checksum does not match"));
         }
         if kind == kind::FAILURE {
             let reason = String::from_utf8_lossy(&payload).into_owned();
             return Err(BackupError::Incomplete { reason });
         }
-        Ok((kind, payload))
+        Ok(Frame { kind, payload })
     }
 
-    async fn array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
-        let bytes = self.at_most(N).await?;
-        let length = self.length;
-        bytes
-            .try_into()
-            .map_err(|_| BackupError::Truncated { length })
+    async fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
+        let bytes = self.read_up_to(N).await?;
+        bytes.try_into().map_err(|_| BackupError::Truncated {
+            length: self.length,
+        })
     }
 
     /// Reads `count` bytes, or fewer if the input ends.
-    async fn at_most(&mut self, count: usize) -> Result<Vec<u8>, BackupError> {
+    async fn read_up_to(&mut self, count: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::with_capacity(count.min(payload_max(kind::CHUNK)));
         let mut input = (&mut self.input).take(count as u64);
-        let read = input.read_to_end(&mut bytes).await;
-        self.length += read.map_err(BackupError::Read)? as u64;
+        let read = input
+            .read_to_end(&mut bytes)
+            .await
+            .map_err(BackupError::Read)?;
+        self.length += read as u64;
         Ok(bytes)
     }
 

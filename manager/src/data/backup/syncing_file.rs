@@ -58,9 +58,12 @@ impl SyncingFile {
             fs::rename(partial, path).await?;
             // A directory can be synced only on systems that can open it as a file.
             if cfg!(unix) {
-                let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-                let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
-                parent.sync_all().await?;
+                let parent = match path.parent() {
+                    Some(parent) if !parent.as_os_str().is_empty() => parent,
+                    _ => Path::new("."),
+                };
+                let directory = File::open(parent).await?;
+                directory.sync_all().await?;
             }
             Ok(())
         })

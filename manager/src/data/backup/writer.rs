@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
@@ -58,6 +59,7 @@ impl<'a> Writer<'a> {
         let GroupSnapshot { head, mut chunks } = snapshot;
         let payload = head.encode().map_err(BackupError::Write)?;
         self.frame(kind::GROUP, &payload).await?;
+
         let group = &head.group;
         let failed = |reason: String| BackupError::Group {
             group: group.name.clone(),
@@ -71,10 +73,13 @@ impl<'a> Writer<'a> {
         };
         progress(done);
         while done.bytes < group.snapshot_bytes {
-            let chunk = timeout(self.limit, chunks.next()).await;
-            let chunk = chunk.map_err(|_| failed(format!("no data for {:?}", self.limit)))?;
-            let chunk = chunk.transpose().map_err(|it| failed(it.to_string()))?;
-            let chunk = chunk.unwrap_or_default();
+            let chunk = match timeout(self.limit, chunks.next()).await {
+                Ok(Some(Ok(chunk))) => chunk,
+                Ok(Some(Err(error))) => return Err(failed(error.to_string())),
+                // The check below reports a snapshot that ends early.
+                Ok(None) => Bytes::new(),
+                Err(_) => return Err(failed(format!("no data for {:?}", self.limit))),
+            };
             done.bytes = done.bytes.saturating_add(chunk.len() as u64);
             if chunk.is_empty() || done.bytes > group.snapshot_bytes {
                 let length = group.snapshot_bytes;
@@ -119,11 +124,16 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), BackupError> {
-        let (size, limit) = (payload.len(), payload_max(kind));
-        let Some(length) = u32::try_from(size).ok().filter(|_| size <= limit) else {
-            let error = format!("a record has {size} bytes; the limit is {limit}");
-            return Err(BackupError::Write(io::Error::other(error)));
+        let size = payload.len();
+        let limit = payload_max(kind);
+        let length = match u32::try_from(size) {
+            Ok(length) if size <= limit => length,
+            _ => {
+                let error = format!("a record has {size} bytes; the limit is {limit}");
+                return Err(BackupError::Write(io::Error::other(error)));
+            }
         };
+
         let mut start = [kind; 5];
         start[1..].copy_from_slice(&length.to_le_bytes());
         let sum = checksum(&self.checksum, start, payload);
@@ -147,9 +157,12 @@ async fn within(
     limit: Duration,
     write: impl Future<Output = io::Result<()>>,
 ) -> Result<(), BackupError> {
-    let written = timeout(limit, write).await.unwrap_or_else(|_| {
-        let error = format!("the output accepted no data for {limit:?}");
-        Err(io::Error::new(io::ErrorKind::TimedOut, error))
-    });
+    let Ok(written) = timeout(limit, write).await else {
+        let message = format!("the output accepted no data for {limit:?}");
+        return Err(BackupError::Write(io::Error::new(
+            io::ErrorKind::TimedOut,
+            message,
+        )));
+    };
     written.map_err(BackupError::Write)
 }

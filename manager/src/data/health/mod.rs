@@ -39,6 +39,7 @@ pub use quicraft_storage::{
 pub(crate) use self::report::{CONTRADICTED, named, nodes};
 pub use self::report::{Health, LowDiskSpace, Reason};
 pub use self::resource::Resource;
+pub(crate) use self::vitals::SymptomKind;
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
@@ -48,8 +49,10 @@ pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 /// [`DESCRIPTORS_KEPT_MIN`](limits::DESCRIPTORS_KEPT_MIN) descriptors, are therefore kept for
 /// storage and peers. The result is at least 1, and follows changes to the limit.
 pub fn client_descriptors_max() -> Option<usize> {
-    System::open_files_limit()
-        .map(|it| client_share(it + quicraft_transport::descriptors::reserved()))
+    let limit = System::open_files_limit()?;
+    Some(client_share(
+        limit + quicraft_transport::descriptors::reserved(),
+    ))
 }
 
 fn client_share(limit: usize) -> usize {

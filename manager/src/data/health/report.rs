@@ -52,12 +52,11 @@ impl Health {
     /// Returns `false` if restarting the process may help. That is not the case for a group that has
     /// also failed on another node, or that failed while this node started.
     pub fn is_live(&self) -> bool {
-        let is_futile =
-            |it: &Reason| self.is_restart_futile && matches!(it, Reason::GroupFailed { .. });
-        !self
-            .reasons
-            .iter()
-            .any(|it| it.affects_liveness() && !is_futile(it))
+        let restart_may_help = self.reasons.iter().any(|reason| match reason {
+            Reason::GroupFailed { .. } if self.is_restart_futile => false,
+            _ => reason.affects_liveness(),
+        });
+        !restart_may_help
     }
 
     /// Returns the reasons that need an operator's attention.
@@ -73,19 +72,21 @@ impl Health {
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_ready() {
-            "ready"
+        if self.is_ready() {
+            f.write_str("ready")?;
         } else {
-            "not ready"
-        })?;
-        let mut reasons = self.reasons.iter();
-        reasons.try_for_each(|reason| write!(f, "; {reason}"))
+            f.write_str("not ready")?;
+        }
+        for reason in &self.reasons {
+            write!(f, "; {reason}")?;
+        }
+        Ok(())
     }
 }
 
 impl Serialize for Health {
-    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
-        let mut health = into.serialize_struct("Health", 4)?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut health = serializer.serialize_struct("Health", 4)?;
         health.serialize_field("ready", &self.is_ready())?;
         health.serialize_field("live", &self.is_live())?;
         health.serialize_field("reasons", &self.reasons)?;
@@ -253,18 +254,21 @@ pub enum Reason {
 impl Reason {
     /// Returns the problems of a disk. `deadline` is the time that one operation may take.
     pub(crate) fn of_disk(disk: &DiskWatch, deadline: Duration) -> impl Iterator<Item = Self> {
-        let stalled = disk.stalled(deadline);
-        let stalled = stalled.map(|(operation, waited)| Self::DiskStalled {
-            path: disk.path().to_owned(),
-            operation,
-            waited,
-        });
-        let low = disk.level().filter(|_| disk.lacks_bytes());
-        let low = low.map(|level| Self::LowDiskSpace {
-            path: disk.path().to_owned(),
-            free: level.free,
-            needed: level.needed(true),
-        });
+        let stalled = disk
+            .stalled(deadline)
+            .map(|(operation, waited)| Self::DiskStalled {
+                path: disk.path().to_owned(),
+                operation,
+                waited,
+            });
+        let low = match disk.level() {
+            Some(level) if disk.lacks_bytes() => Some(Self::LowDiskSpace {
+                path: disk.path().to_owned(),
+                free: level.free,
+                needed: level.needed(true),
+            }),
+            _ => None,
+        };
         stalled.into_iter().chain(low)
     }
 
@@ -297,7 +301,12 @@ impl Reason {
 
     /// Returns a short, stable name for use in metrics and logs.
     pub const fn label(&self) -> &'static str {
-        Self::LABELS[match self {
+        Self::LABELS[self.kind_index()]
+    }
+
+    /// Returns a number that identifies the kind of reason, and is its position in [`Self::LABELS`].
+    pub(crate) const fn kind_index(&self) -> usize {
+        match self {
             Self::Starting { .. } => 0,
             Self::Stopping => 1,
             Self::Excluded { .. } => 2,
@@ -323,7 +332,7 @@ impl Reason {
                 Resource::Descriptors => 21,
             },
             Self::WrongAddress { .. } => 22,
-        }]
+        }
     }
 
     /// Returns the groups that the reason names.
@@ -421,8 +430,8 @@ impl Reason {
 }
 
 impl Serialize for Reason {
-    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
-        let mut reason = into.serialize_struct("Reason", 2)?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut reason = serializer.serialize_struct("Reason", 2)?;
         reason.serialize_field("reason", self.label())?;
         reason.serialize_field("message", &self.to_string())?;
         reason.end()
@@ -560,20 +569,28 @@ fn write_no_quorum(
 
 /// Formats IDs as `node 1` or `nodes 1, 2`.
 pub(crate) fn nodes<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
-    let ids = Vec::from_iter(ids.into_iter().map(u64::to_string));
+    let ids: Vec<_> = ids.into_iter().map(u64::to_string).collect();
     let noun = if ids.len() == 1 { "node" } else { "nodes" };
     format!("{noun} {}", ids.join(", "))
 }
 
 /// Names the first few of `groups`, and counts the rest.
 pub(crate) fn named(groups: &[GroupName]) -> String {
-    let first = groups.iter().take(GROUPS_NAMED_MAX);
-    let first = first.map(ToString::to_string).collect::<Vec<_>>();
-    let first = first.join(", ");
-    match (groups.len(), groups.len().saturating_sub(GROUPS_NAMED_MAX)) {
-        (1, _) => format!("group {first}"),
-        (_, 0) => format!("groups {first}"),
-        (_, more) => format!("groups {first} and {more} more"),
+    let names: Vec<_> = groups
+        .iter()
+        .take(GROUPS_NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    let names = names.join(", ");
+    if groups.len() == 1 {
+        format!("group {names}")
+    } else if groups.len() <= GROUPS_NAMED_MAX {
+        format!("groups {names}")
+    } else {
+        format!(
+            "groups {names} and {} more",
+            groups.len() - GROUPS_NAMED_MAX
+        )
     }
 }
 

@@ -38,7 +38,11 @@ impl Resource {
             Self::Memory => 75,
             Self::Descriptors => 80,
         };
-        let percent = level - if was_low { HYSTERESIS_PERCENT } else { 0 };
+        let percent = if was_low {
+            level - HYSTERESIS_PERCENT
+        } else {
+            level
+        };
         u128::from(usage.used) * 100 >= u128::from(usage.limit) * u128::from(percent)
     }
 

@@ -1,4 +1,7 @@
 //! The facts about a node that an operator sees in the cluster's status (PROTOCOL.md, M19).
+//!
+//! A reason is sent as its label, which [`SymptomKind`] interprets. A node whose version has no vitals
+//! sends only messages, and this module is the one place that parses them.
 
 use quicraft_transport::TransportHandle;
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
@@ -78,6 +81,32 @@ pub struct Symptom {
     pub groups: Vec<GroupName>,
 }
 
+/// The reasons in a peer's [`Vitals`] that affect this node's decisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SymptomKind {
+    Starting,
+    NoQuorum,
+    Restored,
+    CannotOpen,
+    CannotRestart,
+    /// Any other reason, including one that only a later version knows.
+    Other,
+}
+
+impl SymptomKind {
+    /// Interprets the [label](Reason::label) that a peer has sent.
+    fn from_label(label: &str) -> Self {
+        match label {
+            "starting" => Self::Starting,
+            "no_quorum" => Self::NoQuorum,
+            "restored" => Self::Restored,
+            "cannot_open" => Self::CannotOpen,
+            "cannot_restart" => Self::CannotRestart,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// The [expiry](quicraft_transport::certs::Expiry) of one part of a node's credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -95,21 +124,21 @@ impl Vitals {
     /// Collects the vitals of this node, apart from the sizes.
     pub(crate) fn new(health: &Health, transport: &TransportHandle) -> Self {
         let store = transport.credentials();
-        let (credentials, now) = (store.current(), store.now().as_secs());
-        let hex = |hash: [u8; 32]| hash.map(|byte| format!("{byte:02x}")).concat();
-        let crls = credentials.trust().crl_summaries().map(|it| CrlInUse {
-            scope_hash: hex(it.scope_hash),
-            this_update: it.this_update,
-            revoked: it.revoked as u64,
-            revoked_hash: hex(it.revoked_hash),
+        let credentials = store.current();
+        let now = store.now().as_secs();
+        let crls = credentials.trust().crl_summaries().map(|summary| CrlInUse {
+            scope_hash: to_hex(summary.scope_hash),
+            this_update: summary.this_update,
+            revoked: summary.revoked as u64,
+            revoked_hash: to_hex(summary.revoked_hash),
         });
         let expiries = credentials
             .expiries()
             .into_iter()
-            .map(|it| CredentialExpiry {
-                part: it.part.label().to_owned(),
-                seconds_left: it.at.saturating_sub(now),
-                is_near: now >= it.warns_from,
+            .map(|expiry| CredentialExpiry {
+                part: expiry.part.label().to_owned(),
+                seconds_left: expiry.at.saturating_sub(now),
+                is_near: now >= expiry.warns_from,
             });
         Self {
             is_ready: Some(health.is_ready()),
@@ -123,27 +152,37 @@ impl Vitals {
 
     /// Returns whether the node's health report has the reason with this [label](Reason::label).
     pub fn has_symptom(&self, reason: &str) -> bool {
-        self.symptoms.iter().any(|it| it.reason == reason)
+        self.symptoms.iter().any(|symptom| symptom.reason == reason)
+    }
+
+    /// Returns whether the node's health report has a reason of this kind.
+    pub(crate) fn reports(&self, kind: SymptomKind) -> bool {
+        self.symptoms.iter().any(|symptom| symptom.kind() == kind)
     }
 
     /// Returns whether the node reports that `group` has a leader, or has had one a moment ago.
     pub(crate) fn serves(&self, group: &GroupName) -> bool {
-        let is_unserved =
-            |symptom: &&Symptom| matches!(&*symptom.reason, "no_quorum" | "cannot_open");
-        let mut leaderless = self.symptoms.iter().filter(is_unserved);
-        self.is_ready.is_some()
-            && !self.has_symptom("starting")
-            && leaderless.all(|it| it.groups.binary_search(group).is_err())
+        if self.is_ready.is_none() || self.reports(SymptomKind::Starting) {
+            return false;
+        }
+        let is_unserved = self.symptoms.iter().any(|symptom| {
+            matches!(
+                symptom.kind(),
+                SymptomKind::NoQuorum | SymptomKind::CannotOpen
+            ) && symptom.groups.binary_search(group).is_ok()
+        });
+        !is_unserved
     }
 
     /// Returns whether the node reports that it could not open its replica of `group` after a restart.
     pub(crate) fn may_not_reopen(&self, group: &GroupName) -> bool {
-        let mut losses = self
-            .symptoms
-            .iter()
-            .filter(|symptom| symptom.reason == "cannot_restart");
-        self.credential_error.is_some()
-            || losses.any(|loss| loss.groups.is_empty() || loss.groups.contains(group))
+        if self.credential_error.is_some() {
+            return true;
+        }
+        self.symptoms.iter().any(|symptom| {
+            symptom.kind() == SymptomKind::CannotRestart
+                && (symptom.groups.is_empty() || symptom.groups.contains(group))
+        })
     }
 
     /// Returns the response for a link of the protocol version `version`.
@@ -164,33 +203,26 @@ impl Vitals {
     /// Decodes a response of any protocol version. The length tells the versions apart, which works
     /// even if the link has been replaced since the response arrived.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        RaftCodec::decode(bytes).ok().or_else(|| {
-            let (is_ready, symptoms, data_bytes, free_bytes, expiries, credential_error) =
-                RaftCodec::decode::<Vitals7>(bytes).ok()?;
-            Some(Self {
-                is_ready,
-                symptoms,
-                data_bytes,
-                free_bytes,
-                expiries,
-                credential_error,
-                crls: None,
-            })
+        if let Ok(vitals) = RaftCodec::decode(bytes) {
+            return Some(vitals);
+        }
+        let (is_ready, symptoms, data_bytes, free_bytes, expiries, credential_error) =
+            RaftCodec::decode::<Vitals7>(bytes).ok()?;
+        Some(Self {
+            is_ready,
+            symptoms,
+            data_bytes,
+            free_bytes,
+            expiries,
+            credential_error,
+            crls: None,
         })
     }
 
     /// Converts the `concerns` of a node whose version has no vitals.
     pub(crate) fn from_text(concerns: Vec<String>) -> Self {
-        let symptoms = concerns.into_iter().map(|detail| Symptom {
-            reason: match detail.starts_with("there is no quorum") {
-                true => "no_quorum".to_owned(),
-                false => "other".to_owned(),
-            },
-            detail,
-            groups: Vec::new(),
-        });
         Self {
-            symptoms: symptoms.collect(),
+            symptoms: concerns.into_iter().map(Symptom::from_text).collect(),
             ..Self::default()
         }
     }
@@ -202,6 +234,73 @@ impl Symptom {
             reason: reason.label().to_owned(),
             detail: reason.detail(),
             groups: reason.groups().to_vec(),
+        }
+    }
+
+    /// Converts a message from a node whose version has no vitals.
+    fn from_text(message: String) -> Self {
+        let label = if message.starts_with("there is no quorum") {
+            "no_quorum"
+        } else {
+            "other"
+        };
+        Self {
+            reason: label.to_owned(),
+            detail: message,
+            groups: Vec::new(),
+        }
+    }
+
+    fn kind(&self) -> SymptomKind {
+        SymptomKind::from_label(&self.reason)
+    }
+}
+
+fn to_hex(hash: [u8; 32]) -> String {
+    hash.map(|byte| format!("{byte:02x}")).concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn symptom_keeps_the_kind_of_its_reason() {
+        let cases = [
+            (
+                Reason::Starting {
+                    detail: String::new(),
+                },
+                SymptomKind::Starting,
+            ),
+            (
+                Reason::NoQuorum {
+                    groups: Vec::new(),
+                    unavailable: BTreeMap::new(),
+                },
+                SymptomKind::NoQuorum,
+            ),
+            (Reason::Restored, SymptomKind::Restored),
+            (
+                Reason::CannotOpen {
+                    groups: Vec::new(),
+                    error: String::new(),
+                },
+                SymptomKind::CannotOpen,
+            ),
+            (
+                Reason::CannotRestart {
+                    groups: Vec::new(),
+                    detail: String::new(),
+                },
+                SymptomKind::CannotRestart,
+            ),
+            (Reason::Stopping, SymptomKind::Other),
+        ];
+        for (reason, kind) in cases {
+            assert_eq!(Symptom::new(&reason).kind(), kind);
         }
     }
 }

@@ -65,14 +65,19 @@ impl NewGroup {
     ) -> Vec<Self> {
         let mut turns = nodes.iter().copied().cycle();
         let mut led = BTreeMap::<u64, usize>::new();
-        let groups = names.into_iter().map(|name| {
+        let mut groups = Vec::new();
+        for name in names {
             let group = Self::new(name, turns.by_ref().take(replicas.min(nodes.len())));
-            let founder = group.voters.iter().min_by_key(|&node| led.get(node));
-            let founder = founder.copied().unwrap_or_default();
+            let founder = group
+                .voters
+                .iter()
+                .copied()
+                .min_by_key(|node| led.get(node))
+                .unwrap_or_default();
             *led.entry(founder).or_default() += 1;
-            group.bootstrapped_by(founder)
-        });
-        groups.collect()
+            groups.push(group.bootstrapped_by(founder));
+        }
+        groups
     }
 
     /// Sets the group ID instead of having one assigned.

@@ -65,11 +65,13 @@ impl Meta {
             // bootstrap quadratic. The command is never refused for a group that the state lists.
             if let MetaCommand::GroupFounded { group, id } = command
                 && let Some(record) = state.groups.get(group)
-                && (record.id, record.founded) == (*id, false)
+                && record.id == *id
+                && !record.founded
                 && state.uid != 0
             {
                 return Arc::make_mut(state).apply(command).is_ok();
             }
+
             let mut next = MetaState::clone(state);
             if let Err(refusal) = next.apply(command) {
                 // Discard the copy, which the refused command may have partly modified.

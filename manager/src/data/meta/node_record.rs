@@ -143,12 +143,15 @@ impl NodeRecord {
         if count > ADDRESSES_MAX {
             return Err(InvalidNode::TooManyAddresses { node, count });
         }
-        for (at, address) in self.addresses.iter().enumerate() {
-            let parsed = address.parse::<PeerAddress>();
-            parsed.map_err(|source| InvalidNode::Address { node, source })?;
-            if self.addresses[..at].contains(address) {
-                let address = address.clone();
-                return Err(InvalidNode::AddressTwice { node, address });
+        for (position, address) in self.addresses.iter().enumerate() {
+            if let Err(source) = address.parse::<PeerAddress>() {
+                return Err(InvalidNode::Address { node, source });
+            }
+            if self.addresses[..position].contains(address) {
+                return Err(InvalidNode::AddressTwice {
+                    node,
+                    address: address.clone(),
+                });
             }
         }
         let size = self.data.len();
@@ -161,8 +164,10 @@ impl NodeRecord {
     /// Returns the node's addresses, parsed for use with the transport. Addresses that do not parse
     /// are skipped. That cannot happen if the record has been validated.
     pub fn peer_addresses(&self) -> Vec<PeerAddress> {
-        let parsed = self.addresses.iter().map(|address| address.parse());
-        parsed.filter_map(Result::ok).collect()
+        self.addresses
+            .iter()
+            .filter_map(|address| address.parse().ok())
+            .collect()
     }
 }
 

@@ -37,7 +37,8 @@ impl ReleaseState {
             ReleaseCommand::Hold => self.is_held = true,
             ReleaseCommand::Offer(_) if self.is_held => {}
             ReleaseCommand::Offer(release) | ReleaseCommand::Activate(release) => {
-                (self.active, self.is_held) = (self.active.max(release), false);
+                self.active = self.active.max(release);
+                self.is_held = false;
             }
         }
     }

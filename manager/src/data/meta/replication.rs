@@ -42,6 +42,16 @@ pub struct ReplicaMove {
     pub stage: MoveStage,
 }
 
+impl ReplicaMove {
+    /// Returns the node that is still receiving the group's data, if there is one.
+    pub(crate) const fn arriving(self) -> Option<u64> {
+        match self.stage {
+            MoveStage::Adding => self.to,
+            MoveStage::Demoting | MoveStage::Removing => None,
+        }
+    }
+}
+
 /// The stages of a [`ReplicaMove`], in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -101,53 +111,69 @@ impl MetaState {
     /// replicas itself.
     pub fn replication_factor(&self, group: &GroupName) -> Option<usize> {
         let factors = &self.replication.as_ref()?.factors;
-        match self.meta.as_ref() == Some(group) {
-            true => (!factors.is_empty()).then_some(META_REPLICAS),
-            false => factors.get(group.family()).copied(),
+        if !self.is_meta_group(group) {
+            factors.get(group.family()).copied()
+        } else if factors.is_empty() {
+            None
+        } else {
+            Some(META_REPLICAS)
         }
     }
 
     /// Returns the nodes that are assigned to `group`, except one that is still receiving the
     /// group's data in a move. Voters come first.
     pub fn holders<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = u64> + 'a {
-        let record = self.groups.get(group).into_iter();
-        let members = record.flat_map(|it| it.voters.iter().chain(&it.learners));
-        members.copied().filter(|&it| !self.is_arriving(group, it))
+        self.groups
+            .get(group)
+            .into_iter()
+            .flat_map(|record| record.voters.iter().chain(&record.learners))
+            .copied()
+            .filter(|&node| !self.is_arriving(group, node))
     }
 
     /// Returns whether `node` is still receiving the data of `group` in a move.
     pub fn is_arriving(&self, group: &GroupName, node: u64) -> bool {
         // Every node has the data of the meta group.
+        if self.is_meta_group(group) {
+            return false;
+        }
         self.replica_move(group)
-            .filter(|_| self.meta.as_ref() != Some(group))
-            .is_some_and(|it| it.stage == MoveStage::Adding && it.to == Some(node))
+            .is_some_and(|moving| moving.arriving() == Some(node))
     }
 
     /// Returns whether a move is giving `node` a replica of `group`, or is taking its replica away.
     pub(crate) fn is_moving(&self, group: &GroupName, node: u64) -> bool {
-        let moving = self.replica_move(group);
-        moving.is_some_and(|it| [it.from, it.to].contains(&Some(node)))
+        self.replica_move(group)
+            .is_some_and(|moving| moving.from == Some(node) || moving.to == Some(node))
+    }
+
+    /// Returns whether a move is taking the replica of `group` away from `node`.
+    pub(crate) fn is_moving_away(&self, group: &GroupName, node: u64) -> bool {
+        self.replica_move(group)
+            .is_some_and(|moving| moving.from == Some(node))
     }
 
     /// Returns the number of voters that `group` should have, once its changes have ended.
     pub(crate) fn voters_wanted(&self, group: &GroupName) -> usize {
         // The factor of the meta group is only an upper limit.
-        let factor = self.replication_factor(group);
-        if let Some(factor) = factor.filter(|_| self.meta.as_ref() != Some(group)) {
+        if let Some(factor) = self.replication_factor(group)
+            && !self.is_meta_group(group)
+        {
             return factor;
         }
-        let voters = self.groups.get(group).into_iter().flat_map(|it| &it.voters);
-        let members = voters.filter(|&&it| self.standing(it) == Some(NodeStanding::Member));
-        let staying = members.filter(|&&it| !self.is_losing_vote(group, it));
-        let rebuild = self.operations.rebuild_in(group);
-        staying.count()
-            + usize::from(matches!(
-                rebuild,
-                Some(Intent::Rebuild {
-                    role: GroupRole::Voter,
-                    ..
-                })
-            ))
+
+        let staying = self
+            .recorded_voters(group)
+            .filter(|&voter| self.is_full_member(voter) && !self.is_losing_vote(group, voter))
+            .count();
+        match self.operations.rebuild_in(group) {
+            // The rebuilt replica gets its vote back.
+            Some(Intent::Rebuild {
+                role: GroupRole::Voter,
+                ..
+            }) => staying + 1,
+            _ => staying,
+        }
     }
 
     pub(crate) fn replica_move(&self, group: &GroupName) -> Option<ReplicaMove> {
@@ -157,8 +183,10 @@ impl MetaState {
     /// Returns whether `group` has a replication factor, and fewer voters than that once the nodes
     /// that are being removed have left.
     pub(crate) fn lacks_replicas(&self, group: &GroupName) -> bool {
-        let voters = self.groups.get(group).into_iter().flat_map(|it| &it.voters);
-        let staying = voters.filter(|&&node| !self.is_vacating(node)).count();
+        let staying = self
+            .recorded_voters(group)
+            .filter(|&voter| !self.is_vacating(voter))
+            .count();
         self.replication_factor(group)
             .is_some_and(|factor| staying < factor)
     }
@@ -167,32 +195,34 @@ impl MetaState {
     /// learner in some group other than `meta`, and a voter or standby in none, was added
     /// without a vote on purpose.
     pub(crate) fn is_recruitable(&self, node: u64) -> bool {
-        let is_moving_out = |name| {
-            self.replica_move(name)
-                .is_some_and(|it| it.from == Some(node))
-        };
         let mut is_learner = false;
         for (name, role) in self.groups_of(node) {
-            let zones = self.zones.as_ref().and_then(|it| it.groups.get(name));
-            if role == GroupRole::Voter || zones.is_some_and(|it| it.standby.contains(&node)) {
+            let is_standby = self
+                .zone_settings(name)
+                .is_some_and(|settings| settings.standby.contains(&node));
+            if role == GroupRole::Voter || is_standby {
                 return true;
             }
-            is_learner |= self.meta.as_ref() != Some(name) && !is_moving_out(name);
+            if !self.is_meta_group(name) && !self.is_moving_away(name, node) {
+                is_learner = true;
+            }
         }
         !is_learner
     }
 
     /// Drops the entries of deleted groups and removed nodes.
     pub(super) fn update_replication(&mut self) {
-        if let Some(replication) = &mut self.replication {
-            let is_removed = |node| {
-                let entry = self.nodes.get(&node);
-                entry.is_some_and(|it| it.standing == NodeStanding::Removed)
-            };
-            replication.vacating.retain(|&node| !is_removed(node));
-            let moves = &mut replication.moves;
-            moves.retain(|name, _| self.groups.contains_key(name));
-        }
+        let Some(replication) = &mut self.replication else {
+            return;
+        };
+        replication.vacating.retain(|node| {
+            self.nodes
+                .get(node)
+                .is_none_or(|entry| entry.standing != NodeStanding::Removed)
+        });
+        replication
+            .moves
+            .retain(|name, _| self.groups.contains_key(name));
     }
 
     /// Applies a replication command. The caller must discard the state if the command is refused.
@@ -222,8 +252,8 @@ impl MetaState {
     }
 
     fn set_factor(&mut self, family: &str, replicas: usize) -> Result<(), MetaRefusal> {
-        let name = GroupName::single(family);
-        let name = name.map_err(|invalid| MetaRefusal::Invalid(invalid.to_string()))?;
+        let name = GroupName::single(family)
+            .map_err(|invalid| MetaRefusal::Invalid(invalid.to_string()))?;
         let meta = self.meta.clone().unwrap_or_else(GroupName::meta);
         if replicas == 0 || name.family() == meta.family() {
             return Err(MetaRefusal::Invalid(format!(
@@ -233,10 +263,15 @@ impl MetaState {
         }
         let factors = &mut self.replication.get_or_insert_default().factors;
         factors.insert(family.to_owned(), replicas);
+
         // Zones no longer choose the voters of these groups, so nothing would release a standby.
-        let zoned = self.zones.iter_mut().flat_map(|zones| &mut zones.groups);
-        for (name, settings) in zoned.filter(|(name, _)| name.family() == family) {
-            if let Some(record) = self.groups.get_mut(name) {
+        let Some(zones) = &mut self.zones else {
+            return Ok(());
+        };
+        for (name, settings) in &mut zones.groups {
+            if name.family() == family
+                && let Some(record) = self.groups.get_mut(name)
+            {
                 for node in std::mem::take(&mut settings.standby) {
                     record.place(node, Some(GroupRole::Voter));
                 }
@@ -246,41 +281,50 @@ impl MetaState {
     }
 
     fn take_step(&mut self, name: &GroupName, step: &MoveStep) {
-        let (current, is_meta) = (self.replica_move(name), self.meta.as_ref() == Some(name));
+        let current = self.replica_move(name);
+        let is_meta = self.is_meta_group(name);
         let is_rebuilding = self.operations.rebuild_in(name).is_some();
         let can_receive = match *step {
             MoveStep::Begin { to: Some(node), .. } => {
-                self.standing(node) == Some(NodeStanding::Member) && !self.is_vacating(node)
+                self.is_full_member(node) && !self.is_vacating(node)
             }
             _ => true,
         };
-        let record = self.groups.get_mut(name).filter(|record| record.founded);
-        let (Some(record), Some(replication)) = (record, &mut self.replication) else {
+
+        let Some(replication) = &mut self.replication else {
             return;
         };
-        let next = match (step, current) {
-            (
-                &MoveStep::Begin {
-                    ref voters,
-                    from,
-                    to,
-                },
-                None,
-            ) if can_receive && !is_rebuilding && *voters == record.voters => {
-                begin(record, from, to)
-            }
-            (MoveStep::Advance(done), Some(current)) if *done == current => {
-                advance(record, current, is_meta)
-            }
-            (MoveStep::Cancel(failed), Some(current))
-                if *failed == current && current.stage == MoveStage::Adding =>
-            {
-                demote(record, current.to, None)
-            }
-            _ => return,
+        let Some(record) = self.groups.get_mut(name) else {
+            return;
         };
-        replication.moves.remove(name);
-        replication.moves.extend(next.map(|it| (name.clone(), it)));
+        if !record.founded {
+            return;
+        }
+
+        let next = match step {
+            MoveStep::Begin { voters, from, to } => {
+                if current.is_some() || !can_receive || is_rebuilding || *voters != record.voters {
+                    return;
+                }
+                begin(record, *from, *to)
+            }
+            MoveStep::Advance(done) => {
+                if current != Some(*done) {
+                    return;
+                }
+                advance(record, *done, is_meta)
+            }
+            MoveStep::Cancel(failed) => {
+                if current != Some(*failed) || failed.stage != MoveStage::Adding {
+                    return;
+                }
+                demote(record, failed.to, None)
+            }
+        };
+        match next {
+            Some(moving) => replication.moves.insert(name.clone(), moving),
+            None => replication.moves.remove(name),
+        };
     }
 }
 
@@ -292,31 +336,46 @@ fn begin(record: &mut GroupRecord, from: Option<u64>, to: Option<u64>) -> Option
         return demote(record, from, None);
     };
     record.place(node, Some(GroupRole::Voter));
-    let stage = MoveStage::Adding;
-    Some(ReplicaMove { from, to, stage })
+    Some(ReplicaMove {
+        from,
+        to,
+        stage: MoveStage::Adding,
+    })
 }
 
 fn advance(record: &mut GroupRecord, done: ReplicaMove, is_meta: bool) -> Option<ReplicaMove> {
     // An operator may have changed the role of either node in the meantime.
-    let has_role = |node: Option<u64>, role| node.filter(|&it| record.role(it) == Some(role));
     match done.stage {
         MoveStage::Adding => {
-            has_role(done.to, GroupRole::Voter)?;
+            if record.role(done.to?) != Some(GroupRole::Voter) {
+                return None;
+            }
             demote(record, done.from, done.to)
         }
         MoveStage::Demoting if !is_meta => {
-            let node = has_role(done.from, GroupRole::Learner)?;
+            let node = done.from?;
+            if record.role(node) != Some(GroupRole::Learner) {
+                return None;
+            }
             record.place(node, None);
-            let stage = MoveStage::Removing;
-            Some(ReplicaMove { stage, ..done })
+            Some(ReplicaMove {
+                stage: MoveStage::Removing,
+                ..done
+            })
         }
         MoveStage::Demoting | MoveStage::Removing => None,
     }
 }
 
 fn demote(record: &mut GroupRecord, from: Option<u64>, to: Option<u64>) -> Option<ReplicaMove> {
-    let node = from.filter(|node| record.voters.contains(node) && record.voters.len() > 1)?;
+    let node = from?;
+    if !record.voters.contains(&node) || record.voters.len() == 1 {
+        return None;
+    }
     record.place(node, Some(GroupRole::Learner));
-    let stage = MoveStage::Demoting;
-    Some(ReplicaMove { from, to, stage })
+    Some(ReplicaMove {
+        from,
+        to,
+        stage: MoveStage::Demoting,
+    })
 }

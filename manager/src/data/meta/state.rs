@@ -73,8 +73,12 @@ impl GroupRecord {
         self.voters.remove(&node);
         self.learners.remove(&node);
         match role {
-            Some(GroupRole::Voter) => drop(self.voters.insert(node)),
-            Some(GroupRole::Learner) => drop(self.learners.insert(node)),
+            Some(GroupRole::Voter) => {
+                self.voters.insert(node);
+            }
+            Some(GroupRole::Learner) => {
+                self.learners.insert(node);
+            }
             None => {}
         }
         if !self.voters.contains(&self.founder) && !self.founded {
@@ -85,7 +89,7 @@ impl GroupRecord {
 
 /// Returns the group called `name` only if it has the ID `id`, because a late command may arrive
 /// after the name was reused.
-fn numbered<'a>(
+fn group_with_id<'a>(
     groups: &'a mut BTreeMap<GroupName, GroupRecord>,
     name: &GroupName,
     id: u64,
@@ -137,11 +141,30 @@ impl MetaState {
         self.nodes.get(&node).map(|entry| entry.standing)
     }
 
+    /// Returns whether `node` has finished joining, and is not leaving.
+    pub(crate) fn is_full_member(&self, node: u64) -> bool {
+        self.standing(node) == Some(NodeStanding::Member)
+    }
+
+    /// Returns whether `group` is the group that holds this state.
+    pub(crate) fn is_meta_group(&self, group: &GroupName) -> bool {
+        self.meta.as_ref() == Some(group)
+    }
+
+    /// Returns the desired voters of `group`, or none if the group does not exist.
+    pub(crate) fn recorded_voters(&self, group: &GroupName) -> impl Iterator<Item = u64> + use<'_> {
+        self.groups
+            .get(group)
+            .into_iter()
+            .flat_map(|record| record.voters.iter().copied())
+    }
+
     /// Returns the nodes that are allowed to connect. These are all nodes that have not been
     /// removed.
     pub fn admitted(&self) -> impl Iterator<Item = &NodeEntry> {
-        let nodes = self.nodes.values();
-        nodes.filter(|entry| entry.standing != NodeStanding::Removed)
+        self.nodes
+            .values()
+            .filter(|entry| entry.standing != NodeStanding::Removed)
     }
 
     /// Returns the desired role of `node` in `group`, if the group exists and the node has one.
@@ -151,8 +174,9 @@ impl MetaState {
 
     /// Returns the groups that `node` is assigned to, with its desired role in each.
     pub fn groups_of(&self, node: u64) -> impl Iterator<Item = (&GroupName, GroupRole)> {
-        let groups = self.groups.iter();
-        groups.filter_map(move |(name, group)| Some((name, group.role(node)?)))
+        self.groups
+            .iter()
+            .filter_map(move |(name, group)| Some((name, group.role(node)?)))
     }
 
     /// Checks whether `command` would be accepted, without applying it.
@@ -179,7 +203,7 @@ impl MetaState {
                 joining,
                 meta,
                 groups,
-            } => self.found(*uid, founder, joining, meta, groups),
+            } => self.bootstrap(*uid, founder, joining, meta, groups),
             MetaCommand::Reset(state) => {
                 self.clone_from(state);
                 Ok(())
@@ -196,15 +220,18 @@ impl MetaState {
             // A new cluster also records its factors first.
             MetaCommand::Replication(command) => self.apply_replication(command),
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
-            MetaCommand::Seat { node } => self.staying(*node).map(|it| it.seated = true),
+            MetaCommand::Seat { node } => {
+                self.staying(*node)?.seated = true;
+                Ok(())
+            }
             MetaCommand::Join {
                 record,
                 groups,
                 role,
             } => self.join(record, groups, *role),
             MetaCommand::Joined { node } => {
-                let staying = self.staying(*node);
-                staying.map(|it| it.standing = NodeStanding::Member)
+                self.staying(*node)?.standing = NodeStanding::Member;
+                Ok(())
             }
             MetaCommand::Leave { node } => self.leave(*node),
             MetaCommand::Left { node } => self.left(*node),
@@ -212,7 +239,7 @@ impl MetaState {
             MetaCommand::Place { node, groups, role } => self.place(*node, groups, *role),
             MetaCommand::CreateGroup(group) => self.create(group),
             MetaCommand::GroupFounded { group, id } => {
-                if let Some(group) = numbered(&mut self.groups, group, *id) {
+                if let Some(group) = group_with_id(&mut self.groups, group, *id) {
                     group.founded = true;
                 }
                 Ok(())
@@ -226,7 +253,7 @@ impl MetaState {
         }
     }
 
-    fn found(
+    fn bootstrap(
         &mut self,
         uid: u128,
         founder: &NodeRecord,
@@ -235,26 +262,34 @@ impl MetaState {
         groups: &[NewGroup],
     ) -> Result<(), MetaRefusal> {
         if self.uid != 0 {
-            let same = self.uid == uid;
-            let uid = self.uid;
-            return same.then_some(()).ok_or(MetaRefusal::Founded { uid });
+            if self.uid != uid {
+                return Err(MetaRefusal::Founded { uid: self.uid });
+            }
+            return Ok(());
         }
+
         self.uid = uid.max(1);
         self.enter(founder, NodeStanding::Member)?;
         self.entry_mut(founder.node)?.seated = true;
         for record in joining {
             self.enter(record, NodeStanding::Joining)?;
         }
+
         self.create(meta)?;
         self.group_mut(&meta.name)?.founded = true;
         self.meta = Some(meta.name.clone());
         if let Some(limit) = self.replication_factor(&meta.name) {
+            // The bootstrap node keeps its vote, and counts towards the limit.
             let others = meta.voters.iter().filter(|&&node| node != founder.node);
             for &node in others.skip(limit - 1) {
                 self.set_role(&meta.name, node, Some(GroupRole::Learner))?;
             }
         }
-        groups.iter().try_for_each(|group| self.create(group))
+
+        for group in groups {
+            self.create(group)?;
+        }
+        Ok(())
     }
 
     fn enter(&mut self, record: &NodeRecord, standing: NodeStanding) -> Result<(), MetaRefusal> {
@@ -269,12 +304,19 @@ impl MetaState {
     }
 
     fn check_addresses(&self, record: &NodeRecord) -> Result<(), MetaRefusal> {
-        let checked = record.validate();
-        checked.map_err(|invalid| MetaRefusal::Invalid(invalid.to_string()))?;
-        let others = self.admitted().filter(|it| it.record.node != record.node);
+        record
+            .validate()
+            .map_err(|invalid| MetaRefusal::Invalid(invalid.to_string()))?;
+        let others = self
+            .admitted()
+            .filter(|entry| entry.record.node != record.node);
         for other in others {
-            let theirs = &other.record.addresses;
-            if let Some(address) = record.addresses.iter().find(|it| theirs.contains(it)) {
+            let taken = &other.record.addresses;
+            if let Some(address) = record
+                .addresses
+                .iter()
+                .find(|address| taken.contains(address))
+            {
                 return Err(MetaRefusal::AddressTaken {
                     node: record.node,
                     address: address.clone(),
@@ -297,9 +339,12 @@ impl MetaState {
         }
         let known = &self.staying(node)?.record.addresses;
         if *known != record.addresses {
-            let known = known.join(", ");
-            return Err(MetaRefusal::OtherAddress { node, known });
+            return Err(MetaRefusal::OtherAddress {
+                node,
+                known: known.join(", "),
+            });
         }
+
         // Adding a node again cancels a removal that has not got far.
         if let Some(replication) = &mut self.replication
             && replication.vacating.remove(&node)
@@ -307,29 +352,34 @@ impl MetaState {
         {
             zones.vacating.remove(&node);
         }
-        // Rebalancing gives the node its share of the groups that already have enough voters.
-        let is_full = |state: &Self, name: &GroupName| {
-            state.replication_factor(name).is_some() && !state.lacks_replicas(name)
-        };
+
         let meta = self.meta.clone();
         if let Some(name) = &meta
-            && let Some(group) = self.groups.get(name).filter(|it| it.role(node).is_none())
+            && let Some(group) = self.groups.get(name)
+            && group.role(node).is_none()
         {
-            let votes = role == GroupRole::Voter
-                && group.voters.len() < META_VOTERS_MAX
-                && !is_full(self, name);
-            let role = if votes { role } else { GroupRole::Learner };
+            let may_vote = group.voters.len() < META_VOTERS_MAX && !self.has_enough_voters(name);
+            let role = if may_vote { role } else { GroupRole::Learner };
             self.set_role(name, node, Some(role))?;
         }
+
         // Keep existing roles, so that repeating the command changes nothing.
-        let others = self.selected(groups)?;
-        for name in others.iter().filter(|&name| Some(name) != meta.as_ref()) {
-            let is_wanted = role == GroupRole::Learner || !is_full(self, name);
-            if is_wanted && self.group_mut(name)?.role(node).is_none() {
-                self.set_role(name, node, Some(role))?;
+        for name in self.selected(groups)? {
+            if self.is_meta_group(&name) {
+                continue;
+            }
+            let is_wanted = role == GroupRole::Learner || !self.has_enough_voters(&name);
+            if is_wanted && self.group_mut(&name)?.role(node).is_none() {
+                self.set_role(&name, node, Some(role))?;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `group` has as many voters as its replication factor. A joining node gets its
+    /// share of such groups only through rebalancing.
+    fn has_enough_voters(&self, group: &GroupName) -> bool {
+        self.replication_factor(group).is_some() && !self.lacks_replicas(group)
     }
 
     /// Gives `node` the role that the application has chosen for it in a group.
@@ -340,10 +390,12 @@ impl MetaState {
         role: Option<GroupRole>,
     ) -> Result<(), MetaRefusal> {
         let group = self.group_mut(name)?;
-        let voted = group.voters.contains(&node);
+        let was_voter = group.voters.contains(&node);
         group.place(node, role);
-        if let (Some(zones), Some(group)) = (&mut self.zones, self.groups.get(name)) {
-            zones.placed(name, group, node, voted);
+        if let Some(zones) = &mut self.zones
+            && let Some(group) = self.groups.get(name)
+        {
+            zones.placed(name, group, node, was_voter);
         }
         Ok(())
     }
@@ -374,8 +426,10 @@ impl MetaState {
     fn move_to(&mut self, node: u64, addresses: &[String]) -> Result<(), MetaRefusal> {
         let entry = self.entry_mut(node)?;
         if entry.standing == NodeStanding::Removed {
-            let standing = entry.standing;
-            return Err(MetaRefusal::Standing { node, standing });
+            return Err(MetaRefusal::Standing {
+                node,
+                standing: entry.standing,
+            });
         }
         let mut record = entry.record.clone();
         record.addresses = addresses.to_vec();
@@ -392,11 +446,12 @@ impl MetaState {
     ) -> Result<(), MetaRefusal> {
         self.staying(node)?;
         let names = self.selected(groups)?;
-        if let Some(meta) = names.iter().find(|&name| Some(name) == self.meta.as_ref())
-            && role.is_none()
+        if role.is_none()
+            && let Some(meta) = names.iter().find(|name| self.is_meta_group(name))
         {
-            let group = meta.clone();
-            return Err(MetaRefusal::Meta { group });
+            return Err(MetaRefusal::Meta {
+                group: meta.clone(),
+            });
         }
         if role != Some(GroupRole::Voter) {
             self.check_not_needed(node, &names)?;
@@ -410,11 +465,15 @@ impl MetaState {
     fn create(&mut self, new: &NewGroup) -> Result<(), MetaRefusal> {
         let group = new.name.clone();
         if let Some(known) = self.groups.get(&group) {
-            let same = new.id.is_none_or(|id| id == known.id)
+            let is_same = new.id.is_none_or(|id| id == known.id)
                 && new.voters == known.voters
                 && new.learners == known.learners;
-            return same.then_some(()).ok_or(MetaRefusal::GroupExists { group });
+            if !is_same {
+                return Err(MetaRefusal::GroupExists { group });
+            }
+            return Ok(());
         }
+
         if new.voters.is_empty() {
             return Err(MetaRefusal::Invalid(format!(
                 "group {group} has no voter; give it at least one node"
@@ -429,9 +488,10 @@ impl MetaState {
         for &node in new.voters.iter().chain(&new.learners) {
             self.staying(node)?;
         }
-        let id = new.id.unwrap_or_else(|| self.next_number());
-        let taken = self.groups.values().any(|group| group.id == id);
-        if taken || self.retired.contains(&id) {
+
+        let id = new.id.unwrap_or_else(|| self.next_group_id());
+        let is_taken = self.groups.values().any(|group| group.id == id);
+        if is_taken || self.retired.contains(&id) {
             return Err(MetaRefusal::NumberTaken { group, id });
         }
         let record = GroupRecord {
@@ -446,15 +506,17 @@ impl MetaState {
     }
 
     fn new_founder(&mut self, name: &GroupName, id: u64, founder: u64) -> Result<(), MetaRefusal> {
-        let nodes = &self.nodes;
-        let seated = |node| nodes.get(&node).is_some_and(|it: &NodeEntry| it.seated);
-        let Some(group) = numbered(&mut self.groups, name, id) else {
+        let is_registered = |node: u64| self.nodes.get(&node).is_some_and(|entry| entry.seated);
+        let Some(group) = group_with_id(&mut self.groups, name, id) else {
             return Ok(());
         };
         if group.founded || group.founder == founder {
             return Ok(());
         }
-        if seated(group.founder) || !seated(founder) || !group.voters.contains(&founder) {
+        if is_registered(group.founder)
+            || !is_registered(founder)
+            || !group.voters.contains(&founder)
+        {
             return Err(MetaRefusal::Founder {
                 group: name.clone(),
                 node: founder,
@@ -465,11 +527,12 @@ impl MetaState {
     }
 
     fn remove_group(&mut self, name: &GroupName, id: u64) -> Result<(), MetaRefusal> {
-        if Some(name) == self.meta.as_ref() {
-            let group = name.clone();
-            return Err(MetaRefusal::Meta { group });
+        if self.is_meta_group(name) {
+            return Err(MetaRefusal::Meta {
+                group: name.clone(),
+            });
         }
-        if numbered(&mut self.groups, name, id).is_some() {
+        if group_with_id(&mut self.groups, name, id).is_some() {
             self.groups.remove(name);
             self.retired.insert(id);
         }
@@ -478,27 +541,36 @@ impl MetaState {
 
     /// Returns the ID for a new group. This is one more than the highest ID ever used, or the
     /// lowest unused ID if the highest possible ID is taken.
-    fn next_number(&self) -> u64 {
-        let given = self.groups.values().map(|group| group.id);
-        let given = given.chain(self.retired.iter().copied());
-        let next = given.clone().max().unwrap_or(0).saturating_add(1);
+    fn next_group_id(&self) -> u64 {
+        let used = self
+            .groups
+            .values()
+            .map(|group| group.id)
+            .chain(self.retired.iter().copied());
+        let next = used.clone().max().unwrap_or(0).saturating_add(1);
         if next < NUMBERS_END {
             return next;
         }
-        let given: BTreeSet<_> = given.collect();
-        let mut free = (1..NUMBERS_END).filter(|id| !given.contains(id));
-        free.next().unwrap_or(next)
+        let used: BTreeSet<_> = used.collect();
+        (1..NUMBERS_END)
+            .find(|id| !used.contains(id))
+            .unwrap_or(next)
     }
 
     pub(crate) fn selected(&self, groups: &GroupSelection) -> Result<Vec<GroupName>, MetaRefusal> {
         if let GroupSelection::Some(names) = groups
             && let Some(unknown) = names.iter().find(|&name| !self.groups.contains_key(name))
         {
-            let group = unknown.clone();
-            return Err(MetaRefusal::UnknownGroup { group });
+            return Err(MetaRefusal::UnknownGroup {
+                group: unknown.clone(),
+            });
         }
-        let names = self.groups.keys().filter(|&name| groups.has(name));
-        Ok(names.cloned().collect())
+        Ok(self
+            .groups
+            .keys()
+            .filter(|&name| groups.has(name))
+            .cloned()
+            .collect())
     }
 
     /// Checks that `node` can stop being a voter of each of `groups`.
@@ -506,20 +578,34 @@ impl MetaState {
     /// Returns an error if the node is a group's last voter, or if the node has registered and
     /// still has to bootstrap one of the groups.
     fn check_not_needed(&self, node: u64, groups: &[GroupName]) -> Result<(), MetaRefusal> {
-        let first = |needs: &dyn Fn(&GroupRecord) -> bool| {
-            let mut groups = groups.iter();
-            groups
-                .find(|&name| self.groups.get(name).is_some_and(needs))
-                .cloned()
-        };
-        if let Some(group) = first(&|it| it.voters.len() == 1 && it.voters.contains(&node)) {
-            return Err(MetaRefusal::LastVoter { group, node });
+        for name in groups {
+            if let Some(record) = self.groups.get(name)
+                && record.voters.len() == 1
+                && record.voters.contains(&node)
+            {
+                return Err(MetaRefusal::LastVoter {
+                    group: name.clone(),
+                    node,
+                });
+            }
         }
-        let seated = self.nodes.get(&node).is_some_and(|entry| entry.seated);
-        match first(&|it| seated && it.founder == node && !it.founded) {
-            Some(group) => Err(MetaRefusal::Unfounded { group, node }),
-            None => Ok(()),
+
+        let is_registered = self.nodes.get(&node).is_some_and(|entry| entry.seated);
+        if !is_registered {
+            return Ok(());
         }
+        for name in groups {
+            if let Some(record) = self.groups.get(name)
+                && record.founder == node
+                && !record.founded
+            {
+                return Err(MetaRefusal::Unfounded {
+                    group: name.clone(),
+                    node,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the entry of `node`, or an error if the node is unknown, leaving or removed.
@@ -532,14 +618,16 @@ impl MetaState {
     }
 
     pub(crate) fn entry_mut(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
-        let entry = self.nodes.get_mut(&node);
-        entry.ok_or(MetaRefusal::UnknownNode { node })
+        self.nodes
+            .get_mut(&node)
+            .ok_or(MetaRefusal::UnknownNode { node })
     }
 
     fn group_mut(&mut self, name: &GroupName) -> Result<&mut GroupRecord, MetaRefusal> {
-        let group = self.groups.get_mut(name);
-        group.ok_or_else(|| MetaRefusal::UnknownGroup {
-            group: name.clone(),
-        })
+        self.groups
+            .get_mut(name)
+            .ok_or_else(|| MetaRefusal::UnknownGroup {
+                group: name.clone(),
+            })
     }
 }

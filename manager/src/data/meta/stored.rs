@@ -27,23 +27,56 @@ const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
 const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];
 const HAS_OPERATIONS: [u64; 2] = [u64::MAX - 5; 2];
-const MARKERS: [[u64; 2]; 6] = [
-    HAS_ZONES,
-    HAS_RELEASE,
-    IS_RESTORED,
-    HAS_REPLICATION,
-    HAS_PROTOCOL,
-    HAS_OPERATIONS,
-];
 
-/// Splits `retired` into the group IDs, and whether each of the markers is present.
-fn without_markers(mut retired: &[u64]) -> (&[u64], [bool; MARKERS.len()]) {
-    let mut present = [false; MARKERS.len()];
-    for (marker, is_present) in MARKERS.iter().zip(&mut present).rev() {
-        let before = retired.strip_suffix(marker);
-        (retired, *is_present) = (before.unwrap_or(retired), before.is_some());
+/// The markers that are present at the end of `retired`.
+struct Markers {
+    has_zones: bool,
+    has_release: bool,
+    is_restored: bool,
+    has_replication: bool,
+    has_protocol: bool,
+    has_operations: bool,
+}
+
+impl Markers {
+    /// Splits `retired` into the group IDs and the markers that follow them.
+    fn split(mut retired: &[u64]) -> (&[u64], Self) {
+        // The markers are removed from the end, so the last one comes first.
+        let markers = Self {
+            has_operations: strip_marker(&mut retired, HAS_OPERATIONS),
+            has_protocol: strip_marker(&mut retired, HAS_PROTOCOL),
+            has_replication: strip_marker(&mut retired, HAS_REPLICATION),
+            is_restored: strip_marker(&mut retired, IS_RESTORED),
+            has_release: strip_marker(&mut retired, HAS_RELEASE),
+            has_zones: strip_marker(&mut retired, HAS_ZONES),
+        };
+        (retired, markers)
     }
-    (retired, present)
+
+    /// Appends the markers that are present to `retired`.
+    fn append_to(&self, retired: &mut Vec<u64>) {
+        for (marker, is_present) in [
+            (HAS_ZONES, self.has_zones),
+            (HAS_RELEASE, self.has_release),
+            (IS_RESTORED, self.is_restored),
+            (HAS_REPLICATION, self.has_replication),
+            (HAS_PROTOCOL, self.has_protocol),
+            (HAS_OPERATIONS, self.has_operations),
+        ] {
+            if is_present {
+                retired.extend(marker);
+            }
+        }
+    }
+}
+
+/// Removes `marker` from the end of `retired`, and returns whether it was there.
+fn strip_marker(retired: &mut &[u64], marker: [u64; 2]) -> bool {
+    let Some(rest) = retired.strip_suffix(&marker) else {
+        return false;
+    };
+    *retired = rest;
+    true
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,36 +118,36 @@ struct Read {
 }
 
 impl Serialize for MetaState {
-    fn serialize<S: Serializer>(&self, into: S) -> Result<S::Ok, S::Error> {
-        let operations = Some(&self.operations).filter(|it| it.last_id > 0);
-        let present = [
-            self.zones.is_some(),
-            self.release.is_some(),
-            self.is_restored,
-            self.replication.is_some(),
-            self.protocol.is_some(),
-            operations.is_some(),
-        ];
-        let markers = MARKERS.into_iter().zip(present);
-        let markers = markers.filter(|it| it.1).flat_map(|it| it.0);
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let markers = Markers {
+            has_zones: self.zones.is_some(),
+            has_release: self.release.is_some(),
+            is_restored: self.is_restored,
+            has_replication: self.replication.is_some(),
+            has_protocol: self.protocol.is_some(),
+            has_operations: self.operations.last_id > 0,
+        };
+        let mut retired: Vec<u64> = self.retired.iter().copied().collect();
+        markers.append_to(&mut retired);
+
         let written = Written {
             uid: Uid(self.uid),
             nodes: &self.nodes,
             groups: &self.groups,
             meta: &self.meta,
-            retired: self.retired.iter().copied().chain(markers).collect(),
+            retired,
             zones: self.zones.as_ref(),
             release: self.release,
             replication: self.replication.as_ref(),
             protocol: self.protocol,
-            operations,
+            operations: markers.has_operations.then_some(&self.operations),
         };
-        written.serialize(into)
+        written.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for MetaState {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         const FIELDS: &[&str] = &[
             "uid",
             "nodes",
@@ -127,8 +160,8 @@ impl<'de> Deserialize<'de> for MetaState {
             "protocol",
             "operations",
         ];
-        let read = from.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
-        let (retired, [_, _, is_restored, ..]) = without_markers(&read.retired);
+        let read = deserializer.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
+        let (retired, markers) = Markers::split(&read.retired);
         Ok(Self {
             uid: read.uid.0,
             nodes: read.nodes,
@@ -137,7 +170,7 @@ impl<'de> Deserialize<'de> for MetaState {
             retired: retired.iter().copied().collect(),
             zones: read.zones,
             release: read.release,
-            is_restored,
+            is_restored: markers.is_restored,
             replication: read.replication,
             protocol: read.protocol,
             operations: read.operations.unwrap_or_default(),
@@ -171,30 +204,21 @@ impl<'de> Visitor<'de> for ReadVisitor {
             protocol: None,
             operations: None,
         };
-        let (
-            _,
-            [
-                has_zones,
-                has_release,
-                _,
-                has_replication,
-                has_protocol,
-                has_operations,
-            ],
-        ) = without_markers(&read.retired);
-        if has_zones {
+
+        let (_, markers) = Markers::split(&read.retired);
+        if markers.has_zones {
             read.zones = next(&mut fields, "zones")?;
         }
-        if has_release {
+        if markers.has_release {
             read.release = next(&mut fields, "release")?;
         }
-        if has_replication {
+        if markers.has_replication {
             read.replication = next(&mut fields, "replication")?;
         }
-        if has_protocol {
+        if markers.has_protocol {
             read.protocol = next(&mut fields, "protocol")?;
         }
-        if has_operations {
+        if markers.has_operations {
             read.operations = next(&mut fields, "operations")?;
         }
         Ok(read)
@@ -205,6 +229,7 @@ fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
     fields: &mut A,
     name: &'static str,
 ) -> Result<T, A::Error> {
-    let field = fields.next_element()?;
-    field.ok_or_else(|| A::Error::missing_field(name))
+    fields
+        .next_element()?
+        .ok_or_else(|| A::Error::missing_field(name))
 }

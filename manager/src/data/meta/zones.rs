@@ -150,21 +150,28 @@ impl Zones {
         self.vacating.retain(|node| !is_removed(node));
     }
 
-    /// Records that the application has chosen the role of `node` in a group. `voted` is whether the
-    /// node was a voter before. If the choice adds or removes a voter, the resulting number of voters
-    /// becomes the desired number.
+    /// Records that the application has chosen the role of `node` in a group. `was_voter` is whether
+    /// the node was a voter before. If the choice adds or removes a voter, the resulting number of
+    /// voters becomes the desired number.
     pub(crate) fn placed(
         &mut self,
         name: &GroupName,
         record: &GroupRecord,
         node: u64,
-        voted: bool,
+        was_voter: bool,
     ) {
-        if let Some(group) = self.groups.get_mut(name)
-            && (group.standby.remove(&node) || voted != record.voters.contains(&node))
-        {
-            let all = record.voters.iter().chain(&group.standby);
-            group.voters = all.filter(|node| !self.vacating.contains(node)).count();
+        let Some(group) = self.groups.get_mut(name) else {
+            return;
+        };
+        let was_standby = group.standby.remove(&node);
+        let is_voter = record.voters.contains(&node);
+        if was_standby || was_voter != is_voter {
+            group.voters = record
+                .voters
+                .iter()
+                .chain(&group.standby)
+                .filter(|node| !self.vacating.contains(node))
+                .count();
         }
     }
 
@@ -179,8 +186,11 @@ impl Zones {
                 continue;
             };
             if group.standby.contains(&node) {
-                let successor = successor.filter(|it| record.learners.contains(it));
-                group.standby.extend(successor);
+                if let Some(successor) = successor
+                    && record.learners.contains(&successor)
+                {
+                    group.standby.insert(successor);
+                }
             } else if !record.voters.contains(&node) {
                 continue;
             }
@@ -197,22 +207,34 @@ impl MetaState {
 
     /// Returns the zones in which the leader of `group` should run, most preferred first.
     pub fn leader_zones(&self, group: &GroupName) -> &[Zone] {
-        let group = self.zones.as_ref().and_then(|it| it.groups.get(group));
-        group.map_or(&[], |group| &group.policy.leader_zones)
+        match self.zone_settings(group) {
+            Some(settings) => &settings.policy.leader_zones,
+            None => &[],
+        }
+    }
+
+    /// Returns the zone settings of `group`, if the cluster uses zones.
+    pub(crate) fn zone_settings(&self, group: &GroupName) -> Option<&GroupZones> {
+        self.zones.as_ref()?.groups.get(group)
     }
 
     /// Returns the zone settings of `group`, if its voters are spread across zones.
     pub(crate) fn spread_settings(&self, group: &GroupName) -> Option<&GroupZones> {
-        let settings = self.zones.as_ref()?.groups.get(group);
-        settings.filter(|it| it.policy.spread)
+        self.zone_settings(group)
+            .filter(|settings| settings.policy.spread)
     }
 
     /// Returns whether `node` is about to be removed. Only a cluster that records its operations,
     /// uses zones or has a replication factor knows that.
     pub(crate) fn is_vacating(&self, node: u64) -> bool {
-        let zones = self.zones.iter().map(|it| &it.vacating);
-        let mut sets = zones.chain(self.replication.iter().map(|it| &it.vacating));
-        sets.any(|nodes| nodes.contains(&node)) || self.operations.removes(node)
+        self.zones
+            .as_ref()
+            .is_some_and(|zones| zones.vacating.contains(&node))
+            || self
+                .replication
+                .as_ref()
+                .is_some_and(|replication| replication.vacating.contains(&node))
+            || self.operations.removes(node)
     }
 
     /// Brings the zone settings up to date after a change to the nodes or groups.
@@ -231,8 +253,10 @@ impl MetaState {
             ZoneCommand::Label { node, zone } => {
                 self.staying(*node)?;
                 zones.vacating.remove(node);
-                zones.nodes.remove(node);
-                zones.nodes.extend(zone.clone().map(|zone| (*node, zone)));
+                match zone {
+                    Some(zone) => zones.nodes.insert(*node, zone.clone()),
+                    None => zones.nodes.remove(node),
+                };
             }
             ZoneCommand::Policy { groups, policy } => {
                 let count = policy.leader_zones.len();
@@ -242,8 +266,9 @@ impl MetaState {
                     )));
                 }
                 for name in self.selected(groups)? {
-                    let group = zones.groups.entry(name);
-                    group.and_modify(|group| group.policy = policy.clone());
+                    if let Some(group) = zones.groups.get_mut(&name) {
+                        group.policy = policy.clone();
+                    }
                 }
                 if *groups == GroupSelection::All {
                     zones.policy = policy.clone();
@@ -262,10 +287,10 @@ impl MetaState {
                 let is_current = self
                     .groups
                     .get(group)
-                    .is_some_and(|it| it.voters == *voters);
+                    .is_some_and(|record| record.voters == *voters);
                 if let Some(settings) = zones.groups.get_mut(group)
                     && is_current
-                    && self.standing(*node) == Some(NodeStanding::Member)
+                    && self.is_full_member(*node)
                     && !zones.vacating.contains(node)
                 {
                     self.assign(group, settings, *node, *role);
@@ -277,7 +302,7 @@ impl MetaState {
     }
 
     fn assign(&mut self, name: &GroupName, group: &mut GroupZones, node: u64, role: SpreadRole) {
-        let is_meta = self.meta.as_ref() == Some(name);
+        let is_meta = self.is_meta_group(name);
         let Some(record) = self.groups.get_mut(name).filter(|record| record.founded) else {
             return;
         };
@@ -334,8 +359,9 @@ impl TryFrom<String> for Zone {
         if (1..=ZONE_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
             return Ok(Self(name));
         }
-        let name = name.chars().take(2 * ZONE_BYTES_MAX).collect();
-        Err(InvalidZone { name })
+        Err(InvalidZone {
+            name: name.chars().take(2 * ZONE_BYTES_MAX).collect(),
+        })
     }
 }
 

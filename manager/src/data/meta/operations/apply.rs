@@ -14,14 +14,20 @@ impl Operations {
             )));
         }
         self.last_id += 1;
-        let (id, stage) = (self.last_id, Stage::Begun);
-        self.running.push(Operation { id, intent, stage });
+        self.running.push(Operation {
+            id: self.last_id,
+            intent,
+            stage: Stage::Begun,
+        });
         Ok(())
     }
 
     /// Records the outcome of the operation `id`. Returns its intent if it was in progress.
     fn close(&mut self, id: u64, outcome: Outcome) -> Option<Intent> {
-        let position = self.running.iter().position(|it| it.id == id)?;
+        let position = self
+            .running
+            .iter()
+            .position(|operation| operation.id == id)?;
         let operation = self.running.remove(position);
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_front();
@@ -42,8 +48,11 @@ fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
         (Intent::Drain { node, .. }, Intent::Drain { node: other, .. }) => node == other,
         (&Intent::Rebuild { node, source, .. }, _) => is_removed(node) || is_removed(source),
         _ => {
-            let is_added = |node| later.added() == Some(node);
-            earlier.added().is_some_and(is_removed) || earlier.removed().is_some_and(is_added)
+            let removes_added_node = earlier.added().is_some_and(is_removed);
+            let adds_removed_node = earlier
+                .removed()
+                .is_some_and(|node| later.added() == Some(node));
+            removes_added_node || adds_removed_node
         }
     }
 }
@@ -79,14 +88,22 @@ impl MetaState {
                 let operations = &self.operations;
                 // The outcome of an earlier copy of this command may have been forgotten.
                 let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
-                match is_late || operations.since(*seen).any(|it| it.intent == *intent) {
-                    true => Ok(()),
-                    false => self.begin(intent),
+                if is_late
+                    || operations
+                        .since(*seen)
+                        .any(|operation| operation.intent == *intent)
+                {
+                    return Ok(());
                 }
+                self.begin(intent)
             }
             &OperationCommand::Advance { id, from, to } => {
-                let mut running = self.operations.running.iter_mut();
-                let Some(operation) = running.find(|it| (it.id, it.stage) == (id, from)) else {
+                let found = self
+                    .operations
+                    .running
+                    .iter_mut()
+                    .find(|operation| operation.id == id && operation.stage == from);
+                let Some(operation) = found else {
                     return Ok(());
                 };
                 operation.stage = to;
@@ -105,15 +122,24 @@ impl MetaState {
 
     fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
         match intent {
-            Intent::Drain { node, .. } => drop(self.staying(*node)?),
+            Intent::Drain { node, .. } => {
+                self.staying(*node)?;
+            }
             Intent::Rebuild { group, .. } => self.check_rebuild(group)?,
             _ => {}
         }
-        let running = self.operations.running.iter();
-        let superseded = running.filter(|it| is_superseded(&it.intent, intent));
-        for id in Vec::from_iter(superseded.map(|it| it.id)) {
+
+        let superseded: Vec<u64> = self
+            .operations
+            .running
+            .iter()
+            .filter(|operation| is_superseded(&operation.intent, intent))
+            .map(|operation| operation.id)
+            .collect();
+        for id in superseded {
             self.abandon(id, Outcome::Cancelled);
         }
+
         match intent {
             Intent::Repair { nodes, .. } => self.remove_lost(nodes)?,
             _ => self.enter_stage(intent, Stage::Begun)?,
@@ -126,21 +152,30 @@ impl MetaState {
     fn check_overlap(&self, later: &Intent) -> Result<(), MetaRefusal> {
         for operation in &self.operations.running {
             let Operation { id, intent, .. } = operation;
-            let mut nodes = intent.nodes().into_iter().flatten();
-            let Some(node) = nodes.find(|&it| later.nodes().contains(&Some(it))) else {
+            let shared = intent
+                .nodes()
+                .into_iter()
+                .flatten()
+                .find(|&node| later.nodes().contains(&Some(node)));
+            let Some(node) = shared else {
                 continue;
             };
-            let is_leaving = |it| self.standing(it) == Some(NodeStanding::Leaving);
+
             let is_opposite = match (intent, later) {
                 (Intent::Remove { .. }, Intent::Add { .. }) => true,
                 _ => intent.added() == Some(node) && later.removed() == Some(node),
             };
-            if is_opposite && !intent.removed().is_some_and(is_leaving) {
+            let is_leaving = intent
+                .removed()
+                .is_some_and(|removed| self.standing(removed) == Some(NodeStanding::Leaving));
+            if is_opposite && !is_leaving {
                 continue;
             }
-            let remedy = match self.can_cancel(operation) {
-                true => format!(", or end it with `quicraft cancel {id}`"),
-                false => String::new(),
+
+            let remedy = if self.can_cancel(operation) {
+                format!(", or end it with `quicraft cancel {id}`")
+            } else {
+                String::new()
             };
             return Err(MetaRefusal::Invalid(format!(
                 "node {node} is part of operation {id} ({intent}); wait until that has ended{remedy}"
@@ -161,19 +196,21 @@ impl MetaState {
     }
 
     fn enter_stage(&mut self, intent: &Intent, stage: Stage) -> Result<(), MetaRefusal> {
-        let commands = intent.commands(stage, self)?;
-        commands.iter().try_for_each(|it| self.apply_change(it))
+        for command in intent.commands(stage, self)? {
+            self.apply_change(&command)?;
+        }
+        Ok(())
     }
 
     /// Refuses to cancel an operation that can no longer be undone.
     pub(crate) fn check_cancellation(&self, operation: &Operation) -> Result<(), MetaRefusal> {
-        let Operation { id, intent, .. } = operation;
-        match self.can_cancel(operation) {
-            true => Ok(()),
-            false => Err(MetaRefusal::Invalid(format!(
-                "operation {id} ({intent}) has gone too far to be cancelled"
-            ))),
+        if self.can_cancel(operation) {
+            return Ok(());
         }
+        let Operation { id, intent, .. } = operation;
+        Err(MetaRefusal::Invalid(format!(
+            "operation {id} ({intent}) has gone too far to be cancelled"
+        )))
     }
 
     fn end(&mut self, id: u64, outcome: &Outcome) -> Result<(), MetaRefusal> {
@@ -184,6 +221,7 @@ impl MetaState {
             self.operations.close(id, Outcome::Done);
             return Ok(());
         }
+
         let is_old_repair =
             matches!(operation.intent, Intent::Repair { .. }) && !self.has_final_repairs();
         if *outcome == Outcome::Cancelled && !is_old_repair {
@@ -191,12 +229,15 @@ impl MetaState {
         }
         let added = operation.intent.added();
         self.abandon(id, outcome.clone());
+
         // A node that has not finished joining would otherwise hold up its groups forever.
-        let is_joining = |&node: &u64| self.standing(node) == Some(NodeStanding::Joining);
-        match added.filter(|it| is_joining(it) && !self.operations.removes(*it)) {
-            Some(node) => self.begin(&Intent::Remove { node }),
-            None => Ok(()),
+        if let Some(node) = added
+            && self.standing(node) == Some(NodeStanding::Joining)
+            && !self.operations.removes(node)
+        {
+            return self.begin(&Intent::Remove { node });
         }
+        Ok(())
     }
 
     /// Ends an operation that is not done, and gives the node that it concerns its roles back.
@@ -204,10 +245,14 @@ impl MetaState {
         let Some(intent) = self.operations.close(id, outcome) else {
             return;
         };
-        if let Some(node) = intent.removed().filter(|&it| !self.operations.removes(it)) {
-            let zones = self.zones.iter_mut().map(|it| &mut it.vacating);
-            for vacating in zones.chain(self.replication.iter_mut().map(|it| &mut it.vacating)) {
-                vacating.remove(&node);
+        if let Some(node) = intent.removed()
+            && !self.operations.removes(node)
+        {
+            if let Some(zones) = &mut self.zones {
+                zones.vacating.remove(&node);
+            }
+            if let Some(replication) = &mut self.replication {
+                replication.vacating.remove(&node);
             }
         }
         if matches!(intent, Intent::Rebuild { .. }) {
@@ -225,8 +270,10 @@ impl MetaState {
     }
 
     fn create_all(&mut self, groups: &[NewGroup]) -> Result<(), MetaRefusal> {
-        let is_new = |group: &&NewGroup| !self.groups.contains_key(&group.name);
-        let new = Vec::from_iter(groups.iter().filter(is_new));
+        let new: Vec<_> = groups
+            .iter()
+            .filter(|group| !self.groups.contains_key(&group.name))
+            .collect();
         let Some(first) = new.first() else {
             return Ok(());
         };
@@ -238,23 +285,29 @@ impl MetaState {
     }
 
     fn retire_all(&mut self, groups: &[(GroupName, u64)]) -> Result<(), MetaRefusal> {
-        let count = self.groups.len();
+        let count_before = self.groups.len();
         for (group, id) in groups.iter().cloned() {
             self.apply_change(&MetaCommand::RemoveGroup { group, id })?;
         }
-        match groups.first().filter(|_| self.groups.len() < count) {
-            Some((group, _)) => self.operations.push(Intent::Retire {
-                family: group.family().to_owned(),
-            }),
-            None => Ok(()),
+        if self.groups.len() < count_before
+            && let Some((first, _)) = groups.first()
+        {
+            self.operations.push(Intent::Retire {
+                family: first.family().to_owned(),
+            })?;
         }
+        Ok(())
     }
 
     /// Ends the operations that the `latest` command has completed or made pointless.
     pub(in crate::data::meta) fn update_operations(&mut self, latest: &MetaCommand) {
-        let running = self.operations.running.iter();
-        let ended = running.filter_map(|it| Some((it.id, self.outcome_of(it, latest)?)));
-        for (id, outcome) in Vec::from_iter(ended) {
+        let mut ended = Vec::new();
+        for operation in &self.operations.running {
+            if let Some(outcome) = self.outcome_of(operation, latest) {
+                ended.push((operation.id, outcome));
+            }
+        }
+        for (id, outcome) in ended {
             self.operations.close(id, outcome);
         }
         self.operations
@@ -263,7 +316,7 @@ impl MetaState {
     }
 
     fn outcome_of(&self, operation: &Operation, latest: &MetaCommand) -> Option<Outcome> {
-        let is = |node, standing| self.standing(node) == Some(standing);
+        let is_removed = |node| self.standing(node) == Some(NodeStanding::Removed);
         let is_done = match &operation.intent {
             Intent::Rebuild { group, node, .. } => {
                 let is_wanted = match operation.stage {
@@ -276,15 +329,13 @@ impl MetaState {
                 return (!is_wanted).then_some(Outcome::Cancelled);
             }
             Intent::Add { .. } | Intent::Repair { .. } => false,
-            &Intent::Remove { node } => is(node, NodeStanding::Removed),
-            Intent::Replace { old, new } => {
-                is(*old, NodeStanding::Removed) && is(new.node, NodeStanding::Member)
-            }
-            &Intent::Drain { node, .. } => !self.stays(node),
-            Intent::Create { family } => {
-                let mut groups = self.groups.iter();
-                groups.all(|(name, group)| group.founded || name.family() != family)
-            }
+            Intent::Remove { node } => is_removed(*node),
+            Intent::Replace { old, new } => is_removed(*old) && self.is_full_member(new.node),
+            Intent::Drain { node, .. } => !self.stays(*node),
+            Intent::Create { family } => self
+                .groups
+                .iter()
+                .all(|(name, group)| group.founded || name.family() != family),
             Intent::Retire { .. } => true,
         };
         is_done.then_some(Outcome::Done)

@@ -110,7 +110,7 @@ impl fmt::Display for Intent {
             Self::Create { family } => write!(f, "create {family}"),
             Self::Retire { family } => write!(f, "retire {family}"),
             Self::Repair { nodes, .. } => {
-                let nodes = Vec::from_iter(nodes.iter().map(u64::to_string));
+                let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
                 write!(f, "repair the loss of nodes {}", nodes.join(", "))
             }
         }
@@ -155,11 +155,12 @@ impl Intent {
         stage: Stage,
         state: &MetaState,
     ) -> Result<Vec<MetaCommand>, MetaRefusal> {
-        if let Some(node) = self.removed() {
-            state
-                .standing(node)
-                .ok_or(MetaRefusal::UnknownNode { node })?;
+        if let Some(node) = self.removed()
+            && state.standing(node).is_none()
+        {
+            return Err(MetaRefusal::UnknownNode { node });
         }
+
         Ok(match (self, stage) {
             (&(Self::Remove { node } | Self::Replace { old: node, .. }), Stage::Leaving) => {
                 vec![MetaCommand::Leave { node }]
@@ -175,8 +176,11 @@ impl Intent {
             (&Self::Remove { node }, _) => vacate(state, node, None),
             (Self::Replace { old, new }, _) => {
                 // A later request may have corrected the address.
-                let known = state.nodes.get(&new.node).filter(|_| stage != Stage::Begun);
-                inherit(state, *old, known.map_or(new, |it| &it.record))?
+                let record = match state.nodes.get(&new.node) {
+                    Some(entry) if stage != Stage::Begun => &entry.record,
+                    _ => new,
+                };
+                inherit(state, *old, record)?
             }
             (
                 Self::Rebuild {
@@ -202,17 +206,22 @@ fn admit(
     groups: GroupSelection,
     role: GroupRole,
 ) -> Vec<MetaCommand> {
-    let (node, addresses) = (record.node, record.addresses.clone());
-    let joining = state.nodes.get(&node);
-    let joining = joining.filter(|it| it.standing == NodeStanding::Joining);
-    let has_moved = joining.is_some_and(|it| it.record.addresses != addresses);
-    let moved = has_moved.then_some(MetaCommand::Move { node, addresses });
-    let join = MetaCommand::Join {
+    let mut commands = Vec::new();
+    if let Some(entry) = state.nodes.get(&record.node)
+        && entry.standing == NodeStanding::Joining
+        && entry.record.addresses != record.addresses
+    {
+        commands.push(MetaCommand::Move {
+            node: record.node,
+            addresses: record.addresses.clone(),
+        });
+    }
+    commands.push(MetaCommand::Join {
         record: record.clone(),
         groups,
         role,
-    };
-    moved.into_iter().chain([join]).collect()
+    });
+    commands
 }
 
 /// Returns the commands that make the planner move the votes of `node` to other nodes.
@@ -237,29 +246,36 @@ fn vacate(state: &MetaState, node: u64, successor: Option<u64>) -> Vec<MetaComma
 /// Returns the commands that give the node `new` every role of the node `old`.
 fn inherit(state: &MetaState, old: u64, new: &NodeRecord) -> Result<Vec<MetaCommand>, MetaRefusal> {
     let node = new.node;
-    let invalid = |reason| Err(MetaRefusal::Invalid(reason));
     if old == node {
-        return invalid(format!(
+        return Err(MetaRefusal::Invalid(format!(
             "node {old} cannot replace itself; give the new node a new ID"
-        ));
+        )));
     }
-    match (state.stays(old), state.stays(node)) {
-        (true, _) => {}
-        // An earlier attempt has recorded the roles.
-        (false, true) => return Ok(Vec::new()),
-        (false, false) => {
-            return invalid(format!(
-                "node {old} has already been removed, so it has no roles to pass on; add node \
-                 {node} instead"
-            ));
+    if !state.stays(old) {
+        if state.stays(node) {
+            // An earlier attempt has recorded the roles.
+            return Ok(Vec::new());
         }
+        return Err(MetaRefusal::Invalid(format!(
+            "node {old} has already been removed, so it has no roles to pass on; add node \
+             {node} instead"
+        )));
     }
-    let with_role = |role| {
-        let roles = state.inherited_from(old).filter(|it| it.1 == role);
-        GroupSelection::Some(roles.map(|it| it.0.clone()).collect())
+
+    let with_role = |wanted: GroupRole| {
+        let groups = state
+            .inherited_from(old)
+            .filter(|&(_, role)| role == wanted)
+            .map(|(group, _)| group.clone())
+            .collect();
+        GroupSelection::Some(groups)
     };
-    let learner = GroupRole::Learner;
-    let mut commands = admit(state, new, with_role(learner), learner);
+    let mut commands = admit(
+        state,
+        new,
+        with_role(GroupRole::Learner),
+        GroupRole::Learner,
+    );
     // A joining node is already in `meta`, so only `Place` can give it the old node's vote there.
     commands.push(MetaCommand::Place {
         node,
@@ -277,7 +293,7 @@ impl MetaState {
         &self,
         node: u64,
     ) -> impl Iterator<Item = (&GroupName, GroupRole)> {
-        let is_moving = move |name| self.replica_move(name).and_then(|it| it.from) == Some(node);
-        self.groups_of(node).filter(move |it| !is_moving(it.0))
+        self.groups_of(node)
+            .filter(move |(group, _)| !self.is_moving_away(group, node))
     }
 }

@@ -130,87 +130,107 @@ pub enum OperationCommand {
 impl Operations {
     /// Returns the operation that a [`OperationCommand::Begin`] with these fields refers to.
     pub(crate) fn begun(&self, seen: u64, intent: &Intent) -> Option<&Operation> {
-        self.since(seen).find(|it| it.intent.includes(intent))
+        self.since(seen)
+            .find(|operation| operation.intent.includes(intent))
     }
 
     /// Returns the operations that are in progress, or have begun after the operation `seen`.
     fn since(&self, seen: u64) -> impl Iterator<Item = &Operation> {
-        let ended = self.ended.iter().map(|it| &it.0);
-        let ended = ended.filter(move |it| it.id > seen);
+        let ended = self
+            .ended
+            .iter()
+            .map(|(operation, _)| operation)
+            .filter(move |operation| operation.id > seen);
         self.running.iter().chain(ended)
     }
 
     /// Returns the operation in progress that adds and removes the same nodes as `intent`.
     pub(crate) fn counterpart(&self, intent: &Intent) -> Option<&Operation> {
-        let mut running = self
-            .running
+        if intent.added().is_none() && intent.removed().is_none() {
+            return None;
+        }
+        self.running
             .iter()
-            .filter(|it| it.intent.nodes() != [None; 2]);
-        running.find(|it| it.intent.nodes() == intent.nodes())
+            .find(|operation| operation.intent.nodes() == intent.nodes())
     }
 
     /// Returns the operation `id` if it is in progress.
     pub(crate) fn get(&self, id: u64) -> Option<&Operation> {
-        self.running.iter().find(|it| it.id == id)
+        self.running.iter().find(|operation| operation.id == id)
     }
 
     /// Returns the outcome of the operation `id` if it has ended recently.
     pub(crate) fn outcome(&self, id: u64) -> Option<&Outcome> {
-        let ended = self.ended.iter().find(|it| it.0.id == id);
-        ended.map(|it| &it.1)
+        self.ended
+            .iter()
+            .find(|(operation, _)| operation.id == id)
+            .map(|(_, outcome)| outcome)
     }
 
     /// Returns whether an operation is removing `node` from the cluster.
     pub(crate) fn removes(&self, node: u64) -> bool {
-        let mut running = self.running.iter();
-        running.any(|it| it.intent.removed() == Some(node))
+        self.running
+            .iter()
+            .any(|operation| operation.intent.removed() == Some(node))
     }
 
     /// Returns whether an operation is adding `node` to the cluster.
     pub(crate) fn adds(&self, node: u64) -> bool {
-        let mut running = self.running.iter();
-        running.any(|it| it.intent.added() == Some(node))
+        self.running
+            .iter()
+            .any(|operation| operation.intent.added() == Some(node))
     }
 
     /// Returns whether `node` is about to vote in every group that has no replication factor.
     pub(crate) fn adds_everywhere(&self, node: u64) -> bool {
-        self.running.iter().any(|it| match &it.intent {
-            Intent::Add {
-                record,
-                groups: GroupSelection::All,
-                role: GroupRole::Voter,
-            }
-            | Intent::Replace { new: record, .. } => record.node == node,
-            _ => false,
-        })
+        self.running
+            .iter()
+            .any(|operation| match &operation.intent {
+                Intent::Add {
+                    record,
+                    groups: GroupSelection::All,
+                    role: GroupRole::Voter,
+                }
+                | Intent::Replace { new: record, .. } => record.node == node,
+                _ => false,
+            })
     }
 
     /// Returns the repair that is in progress. There is at most one.
     pub(crate) fn repair(&self) -> Option<&Operation> {
-        let mut running = self.running.iter();
-        running.find(|it| matches!(it.intent, Intent::Repair { .. }))
+        self.running
+            .iter()
+            .find(|operation| matches!(operation.intent, Intent::Repair { .. }))
     }
 
     /// Returns whether `node` is drained.
     pub(crate) fn drains(&self, node: u64) -> bool {
-        let mut running = self.running.iter();
-        running.any(|it| matches!(it.intent, Intent::Drain { node: it, .. } if it == node))
+        self.running.iter().any(|operation| match operation.intent {
+            Intent::Drain { node: drained, .. } => drained == node,
+            _ => false,
+        })
     }
 
     /// Returns the rebuild that is in progress in `group`, if there is one.
     pub(crate) fn rebuild_in(&self, name: &GroupName) -> Option<&Intent> {
-        let mut intents = self.running.iter().map(|it| &it.intent);
-        intents.find(|it| matches!(it, Intent::Rebuild { group, .. } if group == name))
+        self.running
+            .iter()
+            .map(|operation| &operation.intent)
+            .find(|intent| matches!(intent, Intent::Rebuild { group, .. } if group == name))
     }
 
     /// Returns the node whose replica of the group `name` is being rebuilt, but is not copied yet.
     pub(crate) fn awaits_deletion(&self, name: &GroupName) -> Option<u64> {
-        self.running.iter().find_map(|it| match &it.intent {
-            Intent::Rebuild { group, node, .. } if group == name && it.stage != Stage::Copying => {
-                Some(*node)
-            }
-            _ => None,
-        })
+        self.running
+            .iter()
+            .find_map(|operation| match &operation.intent {
+                Intent::Rebuild { group, node, .. }
+                    if group == name && operation.stage != Stage::Copying =>
+                {
+                    Some(*node)
+                }
+                _ => None,
+            })
     }
 }
 
@@ -235,7 +255,7 @@ impl MetaState {
             // A repair may have removed the old node, while the new one has never started.
             Intent::Replace { old, new } => {
                 let is_joining = self.standing(new.node) == Some(NodeStanding::Joining);
-                self.stays(*old) || is_joining && self.checks_operations()
+                self.stays(*old) || (is_joining && self.checks_operations())
             }
             Intent::Rebuild { .. } | Intent::Drain { .. } => true,
             Intent::Create { .. } | Intent::Retire { .. } | Intent::Repair { .. } => false,
@@ -251,9 +271,10 @@ impl MetaState {
     /// Returns whether a change that is in progress takes the vote of `node` in `group`, although
     /// the group's record may still list the node as a voter.
     pub(crate) fn is_losing_vote(&self, group: &GroupName, node: u64) -> bool {
-        let rebuild = self.operations.rebuild_in(group);
-        self.is_vacating(node)
-            || self.replica_move(group).and_then(|it| it.from) == Some(node)
-            || matches!(rebuild, Some(&Intent::Rebuild { node: it, .. }) if it == node)
+        let is_rebuilt = match self.operations.rebuild_in(group) {
+            Some(Intent::Rebuild { node: rebuilt, .. }) => *rebuilt == node,
+            _ => false,
+        };
+        self.is_vacating(node) || self.is_moving_away(group, node) || is_rebuilt
     }
 }

@@ -34,14 +34,17 @@ impl MetaState {
         if let Intent::Repair { nodes, backup } = &mut request
             && let Some(running) = self.operations.repair()
             && let Intent::Repair {
-                nodes: earlier,
-                backup: first,
+                nodes: running_nodes,
+                backup: running_backup,
             } = &running.intent
         {
-            nodes.extend(earlier);
-            let first = first.clone();
-            let first = first.filter(|(node, _)| self.stays(*node) && !nodes.contains(node));
-            *backup = first.or_else(|| backup.take());
+            nodes.extend(running_nodes);
+            if let Some((holder, _)) = running_backup
+                && self.stays(*holder)
+                && !nodes.contains(holder)
+            {
+                backup.clone_from(running_backup);
+            }
         }
         request
     }
@@ -54,14 +57,26 @@ impl MetaState {
             let is_registered = entry.seated;
             for group in self.groups.values_mut() {
                 // The node may have bootstrapped the group, which must never happen twice.
-                group.founded |= is_registered && group.founder == node;
+                if is_registered && group.founder == node {
+                    group.founded = true;
+                }
                 group.place(node, None);
             }
         }
-        let is_member = |&node: &u64| self.standing(node) == Some(NodeStanding::Member);
-        let member = self.nodes.keys().copied().find(is_member);
-        let member = member.ok_or_else(|| MetaRefusal::Invalid("no member would remain".into()))?;
-        for group in self.groups.values_mut().filter(|it| it.voters.is_empty()) {
+
+        let Some(member) = self
+            .nodes
+            .keys()
+            .copied()
+            .find(|&node| self.is_full_member(node))
+        else {
+            return Err(MetaRefusal::Invalid("no member would remain".into()));
+        };
+        for group in self
+            .groups
+            .values_mut()
+            .filter(|group| group.voters.is_empty())
+        {
             let node = group.learners.first().copied().unwrap_or(member);
             group.place(node, Some(GroupRole::Voter));
         }
@@ -75,7 +90,7 @@ impl MetaState {
             let earlier = self.operations.repaired.get(id);
             self.operations.get(operation).is_some()
                 && self.stays(source)
-                && earlier.is_none_or(|it| it.operation < operation)
+                && earlier.is_none_or(|repaired| repaired.operation < operation)
         });
         for group in self.groups.values_mut() {
             if let Some(&source) = sources.get(&group.id) {

@@ -67,13 +67,12 @@ impl Cluster {
 
     fn running(&self) -> Vec<String> {
         let state = self.0.state();
-        Vec::from_iter(
-            state
-                .operations
-                .running
-                .iter()
-                .map(|it| it.intent.to_string()),
-        )
+        state
+            .operations
+            .running
+            .iter()
+            .map(|operation| operation.intent.to_string())
+            .collect()
     }
 
     fn voters(&self) -> Vec<u64> {
@@ -159,9 +158,10 @@ fn abandoned_replacement_keeps_the_old_node_and_removes_the_new_one() {
         let cluster = Cluster::new();
         cluster.begin(replace(3, 4)).unwrap();
         assert_eq!(cluster.voters(), [1, 2, 3, 4]);
-        match is_cancelled {
-            true => cluster.cancel(1).unwrap(),
-            false => cluster.begin(Intent::Remove { node: 4 }).unwrap(),
+        if is_cancelled {
+            cluster.cancel(1).unwrap()
+        } else {
+            cluster.begin(Intent::Remove { node: 4 }).unwrap()
         }
         assert_eq!(cluster.running(), ["remove node 4"]);
         assert!(!cluster.0.state().is_vacating(3));
