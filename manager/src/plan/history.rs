@@ -38,8 +38,10 @@ impl<L: Ord> Entry<L> {
 
 /// Returns the entry that has the log ID `id`.
 pub(crate) fn entry_of<C: RaftTypeConfig>(id: LogIdOf<C>) -> Entry<LogIdOf<C>> {
-    let index = id.index();
-    Entry { id, index }
+    Entry {
+        index: id.index(),
+        id,
+    }
 }
 
 /// The end of one copy's log.
@@ -76,8 +78,11 @@ impl<L: Ord> History<L> {
         let Some(committed) = &older.committed else {
             return true;
         };
-        let mut entries = self.last.iter().chain(&self.committed);
-        !entries.any(|entry| entry.contradicts(committed))
+        !self
+            .last
+            .iter()
+            .chain(&self.committed)
+            .any(|entry| entry.contradicts(committed))
     }
 }
 

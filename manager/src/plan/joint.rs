@@ -14,7 +14,7 @@ use super::rank::Rank;
 use super::schedule::needed_again;
 use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
-use crate::data::meta::{MetaState, NodeStanding};
+use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::observation::peers::Table;
 
 /// A node whose vote is about to be given or taken, and the actual membership of its group.
@@ -43,9 +43,105 @@ pub(crate) enum Way {
 /// voter without a zone counts towards every zone, rather than towards none.
 fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: bool) -> bool {
     let verdict = Table::default().judge(0, voters.iter().copied());
-    voters.iter().map(|&it| state.zone(it)).all(|zone| {
-        verdict.survives(&|it| state.zone(it).map_or(fears_unknown, |it| Some(it) == zone))
+    voters.iter().all(|&voter| {
+        let lost_zone = state.zone(voter);
+        verdict.survives(&|node| match state.zone(node) {
+            Some(zone) => Some(zone) == lost_zone,
+            None => fears_unknown,
+        })
     })
+}
+
+/// The sets of voters that a group could have after a [`VoteChange`].
+struct Alternatives {
+    /// Only the node's own vote changes.
+    alone: BTreeSet<u64>,
+    /// The node exchanges its vote with the most suitable partner, if there is one.
+    exchanged: BTreeSet<u64>,
+    /// As `exchanged`, and all learners that wait for a vote get it too.
+    with_learners: BTreeSet<u64>,
+    /// As `with_learners`, and all voters that need no substitute lose their votes too.
+    complete: BTreeSet<u64>,
+}
+
+impl Alternatives {
+    fn new(state: &MetaState, table: &Table, record: &GroupRecord, change: VoteChange<'_>) -> Self {
+        let VoteChange {
+            group,
+            node,
+            voters,
+            ..
+        } = change;
+        let is_wanted =
+            |other: u64| record.voters.contains(&other) && !state.is_losing_vote(group, other);
+        // A departing voter may not have a substitute yet, so it leaves only in exchange for one.
+        let is_spare =
+            |voter: u64| !record.voters.contains(&voter) || state.is_moving_away(group, voter);
+        let can_store = |other: u64| table.can_store(other, record.id);
+        let is_in_other_zone = |other: u64| state.zone(other) != state.zone(node);
+        let doubt =
+            |other: u64| Rank::of(state, table, (group, GroupId::new(record.id)), other).doubt;
+
+        let incoming: BTreeSet<u64> = change
+            .learners
+            .iter()
+            .copied()
+            .filter(|&learner| learner != node && is_wanted(learner) && can_store(learner))
+            .collect();
+        let outgoing: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|&voter| voter != node && !is_wanted(voter))
+            .collect();
+
+        let partner = if !voters.contains(&node) {
+            outgoing.iter().copied().min_by_key(|&voter| {
+                (
+                    !is_spare(voter),
+                    can_store(voter),
+                    Reverse(doubt(voter)),
+                    is_in_other_zone(voter),
+                )
+            })
+        } else if can_store(node) {
+            incoming
+                .iter()
+                .copied()
+                .min_by_key(|&learner| (doubt(learner), is_in_other_zone(learner)))
+        } else {
+            // A voter that is down is no loss, so its removal waits for nobody.
+            None
+        };
+
+        let alone = with_vote_toggled(voters, node);
+        let exchanged = match partner {
+            Some(partner) => with_vote_toggled(&alone, partner),
+            None => alone.clone(),
+        };
+        let with_learners: BTreeSet<u64> = exchanged.union(&incoming).copied().collect();
+        let mut complete = with_learners.clone();
+        for voter in outgoing {
+            if is_spare(voter) {
+                complete.remove(&voter);
+            }
+        }
+
+        Self {
+            alone,
+            exchanged,
+            with_learners,
+            complete,
+        }
+    }
+}
+
+/// Returns `voters` without `node` if it is among them, and otherwise with `node`.
+fn with_vote_toggled(voters: &BTreeSet<u64>, node: u64) -> BTreeSet<u64> {
+    let mut toggled = voters.clone();
+    if !toggled.remove(&node) {
+        toggled.insert(node);
+    }
+    toggled
 }
 
 /// Chooses the way to make `change`.
@@ -59,75 +155,68 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let Some(record) = state.groups.get(group) else {
         return Way::Alone;
     };
+    let is_voter = voters.contains(&node);
+
     // The record has changed since the step was planned, and no longer asks for it.
-    let is_outdated = record.voters.contains(&node) == voters.contains(&node)
-        || voters.contains(&node) && needed_again(state, table, group) == Some(node);
+    let is_outdated = record.voters.contains(&node) == is_voter
+        || (is_voter && needed_again(state, table, group) == Some(node));
     if is_outdated && !change.is_forced {
         return Way::Later;
     }
-    let is_wanted = |&it: &u64| record.voters.contains(&it) && !state.is_losing_vote(group, it);
-    let can_store = |&it: &u64| table.can_store(it, record.id);
-    let learners = change.learners.iter().copied().filter(|&it| it != node);
-    let incoming = BTreeSet::from_iter(learners.filter(is_wanted).filter(can_store));
-    let outgoing = voters
-        .iter()
-        .copied()
-        .filter(|it| *it != node && !is_wanted(it));
-    // A departing voter may not have a substitute yet, so it leaves only in exchange for one.
-    let is_moving = |it| state.replica_move(group).and_then(|it| it.from) == Some(it);
-    let is_spare = |&it: &u64| !record.voters.contains(&it) || is_moving(it);
-    let is_elsewhere = |it| state.zone(it) != state.zone(node);
-    let doubt = |node| Rank::of(state, table, (group, GroupId::new(record.id)), node).doubt;
-    let partner = if voters.contains(&node) {
-        // A voter that is down is no loss, so its removal waits for nobody.
-        let incoming = incoming.iter().copied().filter(|_| can_store(&node));
-        incoming.min_by_key(|&learner| (doubt(learner), is_elsewhere(learner)))
-    } else {
-        let outgoing = outgoing.clone();
-        outgoing.min_by_key(|voter| {
-            let health = (can_store(voter), Reverse(doubt(*voter)));
-            (!is_spare(voter), health, is_elsewhere(*voter))
-        })
+
+    let Alternatives {
+        alone,
+        exchanged,
+        with_learners,
+        complete,
+    } = Alternatives::new(state, table, record, change);
+    let change_to = |next: BTreeSet<u64>| {
+        // The leader must be able to transfer leadership to a voter that stays.
+        if next == alone || next.is_disjoint(voters) {
+            Way::Alone
+        } else {
+            Way::Jointly(next)
+        }
     };
-    let alone = voters ^ &BTreeSet::from([node]);
-    let exchanged = &alone ^ &BTreeSet::from_iter(partner);
-    let complete = &(&exchanged | &incoming) - &outgoing.filter(is_spare).collect();
 
     // A new node reports its zone only after it has joined, so assume the worst for this change.
     let is_protected =
         state.spread_settings(group).is_some() && survives_any_zone(state, voters, false);
-    let is_safe = |next: &&BTreeSet<u64>| !is_protected || survives_any_zone(state, next, true);
+    let is_safe = |next: &BTreeSet<u64>| !is_protected || survives_any_zone(state, next, true);
+    if is_safe(&exchanged) {
+        return change_to(exchanged);
+    }
+    if is_safe(&complete) {
+        return change_to(complete);
+    }
+
+    if may_defer(state, table, change) {
+        return Way::Later;
+    }
+    // The node's removal has begun since the step was planned, and would take the vote back.
+    if !change.is_forced && !is_voter && state.is_vacating(node) {
+        return Way::Later;
+    }
+    // An even number of voters tolerates no more failures. A zone that is lost now may return, and the
+    // planner would then take the vote back.
     let is_even_promotion =
         complete == alone && alone.len() > voters.len() && alone.len().is_multiple_of(2);
-    let safe = [&exchanged, &complete].into_iter().find(is_safe);
-    let next = match safe {
-        Some(next) => next.clone(),
-        None if may_defer(state, table, change) => return Way::Later,
-        // The node's removal has begun since the step was planned, and would take the vote back.
-        None if !change.is_forced && !voters.contains(&node) && state.is_vacating(node) => {
-            return Way::Later;
-        }
-        // An even number of voters tolerates no more failures. A zone that is lost now may return,
-        // and the planner would then take the vote back.
-        None if is_even_promotion && may_defer(state, &Table::default(), change) => {
-            return Way::Later;
-        }
-        None => {
-            let last = after_removals(state, table, change);
-            let last = last.filter(|it| it.is_subset(&complete) && is_safe(&it));
-            // A node that has just joined may not have reported its zone yet. If only that makes
-            // the change unsafe, the waiting learners still get their votes together with it.
-            let together = &exchanged | &incoming;
-            let is_likely_safe =
-                !voters.contains(&node) && survives_any_zone(state, &together, false);
-            last.unwrap_or(if is_likely_safe { together } else { exchanged })
-        }
-    };
-    // The leader must be able to hand over to a voter that stays.
-    match next == alone || next.is_disjoint(voters) {
-        true => Way::Alone,
-        false => Way::Jointly(next),
+    if is_even_promotion && may_defer(state, &Table::default(), change) {
+        return Way::Later;
     }
+
+    if let Some(remaining) = after_removals(state, table, change)
+        && remaining.is_subset(&complete)
+        && is_safe(&remaining)
+    {
+        return change_to(remaining);
+    }
+    // A node that has just joined may not have reported its zone yet. If only that makes the change
+    // unsafe, the waiting learners still get their votes together with it.
+    if !is_voter && survives_any_zone(state, &with_learners, false) {
+        return change_to(with_learners);
+    }
+    change_to(exchanged)
 }
 
 /// Returns the voters that the group keeps once the nodes that are being removed have left. Returns
@@ -143,11 +232,14 @@ fn after_removals(
     let VoteChange { node, voters, .. } = change;
     // A rebuild depends on the vote of its source.
     let is_rebuilt = state.operations.rebuild_in(change.group).is_some();
-    if is_rebuilt || !voters.iter().any(|&it| state.is_vacating(it)) {
+    if is_rebuilt || !voters.iter().any(|&voter| state.is_vacating(voter)) {
         return None;
     }
     let remaining = remaining_voters(Inputs::new(state, table), change.group)?;
-    (remaining.contains(&node) != voters.contains(&node)).then_some(remaining)
+    if remaining.contains(&node) == voters.contains(&node) {
+        return None;
+    }
+    Some(remaining)
 }
 
 /// Returns whether another change of the group's voters is going to follow `change`.
@@ -160,16 +252,12 @@ fn may_defer(state: &MetaState, table: &Table, change: VoteChange<'_>) -> bool {
     if state.operations.drains(node) && change.voters.contains(&node) {
         return false;
     }
-    // The planner considers a node only once it has joined.
-    let is_joining = |&it: &u64| state.standing(it) == Some(NodeStanding::Joining);
-    // A missing vote can wait for any such node, but a surplus vote only for one that is running.
+
+    // The planner considers a node only once it has joined. A missing vote can wait for any such node,
+    // but a surplus vote only for one that is running.
     let is_promotion = !change.voters.contains(&node);
-    let recorded = state
-        .groups
-        .get(group)
-        .into_iter()
-        .flat_map(|it| &it.voters);
-    let mut joining = recorded.filter(|it| is_joining(it));
-    joining.any(|&it| is_promotion || table.is_up(it))
-        || will_resize(Inputs::new(state, table), group)
+    let awaits_joining_node = state.recorded_voters(group).any(|voter| {
+        state.standing(voter) == Some(NodeStanding::Joining) && (is_promotion || table.is_up(voter))
+    });
+    awaits_joining_node || will_resize(Inputs::new(state, table), group)
 }

@@ -55,18 +55,22 @@ impl Rank {
         (group, id): (&GroupName, GroupId),
         node: u64,
     ) -> Self {
-        let (preferred, own) = (state.leader_zones(group), state.zone(node));
-        let zone = preferred.iter().position(|zone| Some(zone) == own);
+        let preferred = state.leader_zones(group);
+        let own_zone = state.zone(node);
+        let zone = preferred.iter().position(|zone| Some(zone) == own_zone);
+
         // A rebuild has settled the dispute in favour of its source.
         let is_source = matches!(
             state.operations.rebuild_in(group),
             Some(&Intent::Rebuild { source, .. }) if source == node
         );
+        let doubt = match table.doubt(node, id.get()) {
+            Doubt::Disputed if is_source => Doubt::None,
+            doubt => doubt,
+        };
+
         Self {
-            doubt: match table.doubt(node, id.get()) {
-                Doubt::Disputed if is_source => Doubt::None,
-                doubt => doubt,
-            },
+            doubt,
             is_down: !table.is_up(node),
             is_drained: state.operations.drains(node),
             fitness: table.fitness(node, id.get()),
@@ -128,9 +132,15 @@ impl Rank {
     ///
     /// Replicas that are down are left out, so that a dead node can always be removed.
     pub(crate) fn outranks(self, others: impl IntoIterator<Item = Self>) -> Option<Doubt> {
-        let running = others.into_iter().filter(|other| !other.is_down);
-        let weakest = running.map(|other| other.doubt).min()?;
-        (!self.is_down && self.doubt < weakest).then_some(weakest)
+        let weakest = others
+            .into_iter()
+            .filter(|other| !other.is_down)
+            .map(|other| other.doubt)
+            .min()?;
+        if self.is_down || self.doubt >= weakest {
+            return None;
+        }
+        Some(weakest)
     }
 }
 
@@ -141,36 +151,55 @@ pub(crate) fn relying_on<'a>(
     table: &Table,
     node: u64,
 ) -> Option<(&'a GroupName, Doubt)> {
-    let groups = state.groups.iter();
-    groups
-        .filter(|(_, record)| record.voters.contains(&node))
-        .find_map(|(name, record)| {
-            let rank = |voter| Rank::of(state, table, (name, GroupId::new(record.id)), voter);
-            let mut own = rank(node);
-            // Either side of a dispute may be right.
-            if own.doubt == Doubt::Disputed {
-                own.doubt = Doubt::None;
-            }
-            let others = record.voters.iter().filter(|&&voter| voter != node);
-            Some((name, own.outranks(others.map(|&voter| rank(voter)))?))
-        })
+    for (name, record) in &state.groups {
+        if !record.voters.contains(&node) {
+            continue;
+        }
+        let rank = |voter| Rank::of(state, table, (name, GroupId::new(record.id)), voter);
+        let mut own = rank(node);
+        // Either side of a dispute may be right.
+        if own.doubt == Doubt::Disputed {
+            own.doubt = Doubt::None;
+        }
+        let others = record
+            .voters
+            .iter()
+            .filter(|&&voter| voter != node)
+            .map(|&voter| rank(voter));
+        if let Some(doubt) = own.outranks(others) {
+            return Some((name, doubt));
+        }
+    }
+    None
 }
 
 /// Returns whether either end reports that a link is down, or has been up for less than `age`.
 fn is_young(table: &Table, one: u64, other: u64, age: Duration) -> bool {
-    [(one, other), (other, one)].into_iter().any(|(from, to)| {
-        let link = table.links.get(&from).and_then(|links| links.get(&to));
-        link.is_some_and(|up| up.is_none_or(|up| up < age))
-    })
+    let reports_young = |from: u64, to: u64| {
+        match table.links.get(&from).and_then(|links| links.get(&to)) {
+            Some(Some(uptime)) => *uptime < age,
+            // The link is down.
+            Some(None) => true,
+            // The node has not reported this link.
+            None => false,
+        }
+    };
+    reports_young(one, other) || reports_young(other, one)
 }
 
 /// Returns the number of nodes that some node has reached for `live_for`, but that `node` has not
 /// reached for `up_for`. A dead node counts against no node, because none reaches it.
 fn cuts(table: &Table, node: u64, live_for: Duration, up_for: Duration) -> usize {
-    let links = table.links.values().flatten();
-    let live = links.filter(|(_, up)| up.is_some_and(|up| up >= live_for));
-    let live = BTreeSet::from_iter(live.map(|(&peer, _)| peer)).into_iter();
-    live.filter(|&it| is_young(table, node, it, up_for)).count()
+    let live: BTreeSet<u64> = table
+        .links
+        .values()
+        .flatten()
+        .filter(|(_, uptime)| uptime.is_some_and(|uptime| uptime >= live_for))
+        .map(|(&peer, _)| peer)
+        .collect();
+    live.into_iter()
+        .filter(|&peer| is_young(table, node, peer, up_for))
+        .count()
 }
 
 /// Returns whether the leader should transfer leadership to the candidate without being asked. Each
@@ -180,17 +209,24 @@ fn cuts(table: &Table, node: u64, live_for: Duration, up_for: Duration) -> usize
 /// move leadership back and forth.
 pub(crate) fn should_move(
     table: &Table,
-    (leader, own): (u64, Rank),
-    (candidate, theirs): (u64, Rank),
+    (leader, leader_rank): (u64, Rank),
+    (candidate, candidate_rank): (u64, Rank),
     led_for: Duration,
 ) -> bool {
     if !table.links.contains_key(&candidate) {
         return false;
     }
-    let cuts = |age| cuts(table, candidate, age, age);
-    let is_stable = || led_for >= STABLE && !is_young(table, leader, candidate, STABLE);
-    cuts(SETTLED) < own.cuts
-        || (theirs.zone < own.zone && cuts(SETTLED).max(cuts(STABLE)) <= own.cuts && is_stable())
+    let settled_cuts = cuts(table, candidate, SETTLED, SETTLED);
+    if settled_cuts < leader_rank.cuts {
+        return true;
+    }
+
+    // Otherwise only a better zone is a reason, and only once the links and the leader are stable.
+    candidate_rank.zone < leader_rank.zone
+        && settled_cuts <= leader_rank.cuts
+        && cuts(table, candidate, STABLE, STABLE) <= leader_rank.cuts
+        && led_for >= STABLE
+        && !is_young(table, leader, candidate, STABLE)
 }
 
 #[cfg(test)]

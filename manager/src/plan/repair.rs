@@ -67,7 +67,7 @@ pub(crate) struct Candidate {
 /// copy may be right, so no writes are given up to avoid it. A replica is preferred to an equally recent
 /// backup, which would have to be loaded.
 pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
-    let preference = |candidate: &&Candidate| {
+    let best = candidates.iter().max_by_key(|candidate| {
         (
             !candidate.is_outvoted,
             candidate.rank,
@@ -75,41 +75,61 @@ pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
             !candidate.is_disputed,
             candidate.is_recorded,
         )
-    };
-    candidates.iter().max_by_key(preference).map(|it| it.copy)
+    })?;
+    Some(best.copy)
 }
 
 /// Judges a group that has the `recorded` members. `survivors` has every node that is not lost.
 pub(crate) fn judge(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor>) -> Verdict {
-    let replica = |node: &u64| match survivors.get(node)? {
-        Survivor::Replica { state, rank } => Some((state, *rank)),
-        Survivor::Empty | Survivor::Failed | Survivor::Unknown(_) => None,
-    };
-    let replicas = || {
-        survivors
-            .keys()
-            .filter_map(|node| Some((*node, replica(node)?)))
-    };
-    let can_win = |(node, (state, rank)): (u64, (&ReplicaState, usize))| {
-        let grants = |voter: &&u64| replica(voter).is_some_and(|it| it.0.can_vote && it.1 <= rank);
-        let has_majority = |set: &BTreeSet<u64>| set.iter().filter(grants).count() * 2 > set.len();
-        state.can_vote
-            && state.voters.iter().any(|set| set.contains(&node))
-            && state.voters.iter().all(has_majority)
-    };
-    if replicas().any(can_win) {
+    if survivors
+        .keys()
+        .any(|&node| can_win_election(node, survivors))
+    {
         return Verdict::Working;
     }
-    let voters = replicas().flat_map(|(_, (state, _))| state.voters.iter().flatten());
+
+    let voters = survivors
+        .values()
+        .filter_map(|survivor| match survivor {
+            Survivor::Replica { state, .. } => Some(state),
+            Survivor::Empty | Survivor::Failed | Survivor::Unknown(_) => None,
+        })
+        .flat_map(|state| state.voters.iter().flatten());
     let mut failed = BTreeSet::new();
     for &node in recorded.iter().chain(voters) {
         match survivors.get(&node) {
             Some(Survivor::Unknown(reason)) => return Verdict::Undecided(node, reason.clone()),
-            Some(Survivor::Failed) => drop(failed.insert(node)),
+            Some(Survivor::Failed) => {
+                failed.insert(node);
+            }
             _ => {}
         }
     }
     Verdict::Lost(failed)
+}
+
+/// Returns whether the `survivors` could elect `candidate`, according to its own membership.
+fn can_win_election(candidate: u64, survivors: &BTreeMap<u64, Survivor>) -> bool {
+    let Some(Survivor::Replica {
+        state,
+        rank: candidate_rank,
+    }) = survivors.get(&candidate)
+    else {
+        return false;
+    };
+    let is_voter = state.voters.iter().any(|set| set.contains(&candidate));
+    if !state.can_vote || !is_voter {
+        return false;
+    }
+
+    let grants_vote = |voter: u64| match survivors.get(&voter) {
+        Some(Survivor::Replica { state, rank }) => state.can_vote && rank <= candidate_rank,
+        _ => false,
+    };
+    state.voters.iter().all(|set| {
+        let votes = set.iter().filter(|&&voter| grants_vote(voter)).count();
+        votes * 2 > set.len()
+    })
 }
 
 #[cfg(test)]
@@ -117,7 +137,10 @@ mod tests {
     use super::*;
 
     fn replica(rank: usize, voters: &[&[u64]], can_vote: bool) -> Survivor {
-        let voters = Vec::from_iter(voters.iter().map(|set| set.iter().copied().collect()));
+        let voters = voters
+            .iter()
+            .map(|set| set.iter().copied().collect())
+            .collect::<Vec<_>>();
         let state = ReplicaState {
             position: Bytes::new(),
             last_index: (!voters.is_empty()).then_some(9),

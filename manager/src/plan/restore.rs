@@ -67,8 +67,12 @@ pub(crate) fn decide<L: Ord + Clone>(
                     newest = replica;
                 }
                 Recency::Diverged => {
-                    let nodes = [source, node];
-                    return (RestoreOutcome::Diverged { nodes }, None);
+                    return (
+                        RestoreOutcome::Diverged {
+                            nodes: [source, node],
+                        },
+                        None,
+                    );
                 }
                 Recency::Older | Recency::Same => {}
             },
@@ -78,9 +82,8 @@ pub(crate) fn decide<L: Ord + Clone>(
 
     let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
     // The operator has been told that this log survives, so a short outage must not lose it.
-    if let Some(seen) = seen
-        .as_ref()
-        .filter(|seen| Some(&seen.last) > last.as_ref())
+    if let Some(seen) = seen.as_ref()
+        && last.as_ref().is_none_or(|last| seen.last > *last)
     {
         let permission = Permission {
             newest: Some(seen.last.clone()),

@@ -25,9 +25,17 @@ const COPY_PATIENCE: u32 = 10;
 /// for moves that only even out the load.
 struct Slots {
     per_node: usize,
-    /// The number of moves, by the node, by whether it receives a replica, and by whether the move
-    /// is a repair.
-    used: BTreeMap<(u64, bool, bool), usize>,
+    /// The number of moves of each kind.
+    used: BTreeMap<SlotKind, usize>,
+}
+
+/// The moves that share one limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SlotKind {
+    node: u64,
+    /// Whether the node receives a replica, as opposed to deleting one.
+    is_receiving: bool,
+    is_repair: bool,
 }
 
 impl Slots {
@@ -38,8 +46,12 @@ impl Slots {
             (Some(node), None) => (node, self.per_node * DELETIONS_PER_COPY),
             (None, None) => return false,
         };
-        let key = (node, to.is_some(), is_repair);
-        let used = self.used.entry(key).or_default();
+        let kind = SlotKind {
+            node,
+            is_receiving: to.is_some(),
+            is_repair,
+        };
+        let used = self.used.entry(kind).or_default();
         *used += 1;
         *used <= limit
     }
@@ -58,46 +70,64 @@ pub(crate) fn begin(
     };
     let is_repair =
         |from: Option<u64>| from.is_none_or(|node| state.is_vacating(node) || table.is_lost(node));
-    let used = BTreeMap::new();
-    let mut slots = Slots { per_node, used };
+
+    let mut slots = Slots {
+        per_node,
+        used: BTreeMap::new(),
+    };
     for (group, moving) in &replication.moves {
         // The later stages of a move copy nothing, and neither does a group without a leader.
-        let id = state.groups.get(group).map(|it| it.id);
-        let is_led = id.is_some_and(|it| !table.leaderless.contains(&it));
-        if is_led && (moving.stage == MoveStage::Adding || moving.to.is_none()) {
+        let has_leader = state
+            .groups
+            .get(group)
+            .is_some_and(|record| !table.leaderless.contains(&record.id));
+        if has_leader && (moving.stage == MoveStage::Adding || moving.to.is_none()) {
             slots.take(moving.from, moving.to, is_repair(moving.from));
         }
     }
+
     let mut seen = BTreeSet::new();
-    let steps = planned.iter().filter_map(
-        |&Planned {
-             ref group,
-             from,
-             to,
-         }| {
-            state.replication_factor(group)?;
-            // A missing replica waits for nothing. A removal is an explicit request, so a pause does
-            // not hold it up either.
-            let is_missing = from.is_none_or(|it| table.is_lost(it));
-            // A pause holds back copies and deletions. Taking a vote in the meta group is neither.
-            let is_paused =
-                replication.is_paused && !(to.is_none() && state.meta.as_ref() == Some(group));
-            let is_wanted = is_missing || !table.is_growing && (!is_paused || is_repair(from));
-            let voters = &state.groups.get(group)?.voters;
-            (seen.insert(group) && is_wanted && slots.take(from, to, is_repair(from))).then(|| {
-                let voters = voters.clone();
-                (group.clone(), MoveStep::Begin { voters, from, to })
-            })
-        },
-    );
-    steps.collect()
+    let mut steps = Vec::new();
+    for Planned { group, from, to } in planned {
+        if state.replication_factor(group).is_none() {
+            continue;
+        }
+        let Some(record) = state.groups.get(group) else {
+            continue;
+        };
+        // A group's later changes assume that its first one has ended.
+        if !seen.insert(group) {
+            continue;
+        }
+
+        // A missing replica waits for nothing. A removal is an explicit request, so a pause does not
+        // hold it up either.
+        let is_missing = from.is_none_or(|node| table.is_lost(node));
+        // A pause holds back copies and deletions. Taking a vote in the meta group is neither.
+        let only_takes_vote = to.is_none() && state.is_meta_group(group);
+        let is_paused = replication.is_paused && !only_takes_vote && !is_repair(*from);
+        if !is_missing && (table.is_growing || is_paused) {
+            continue;
+        }
+
+        if slots.take(*from, *to, is_repair(*from)) {
+            let step = MoveStep::Begin {
+                voters: record.voters.clone(),
+                from: *from,
+                to: *to,
+            };
+            steps.push((group.clone(), step));
+        }
+    }
+    steps
 }
 
 /// Returns whether the node that a move is adding is being removed. Such a node gets no vote, so
 /// continuing the move would leave the group one voter short.
 pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
-    let to = moving.to.filter(|_| moving.stage == MoveStage::Adding);
-    to.is_some_and(|node| state.is_vacating(node) || !state.stays(node))
+    moving
+        .arriving()
+        .is_some_and(|node| state.is_vacating(node) || !state.stays(node))
 }
 
 /// Returns the node that a move is taking out of `group`, if the group needs it after all.
@@ -109,18 +139,19 @@ pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) 
     let moving = state.replica_move(group)?;
     let record = state.groups.get(group)?;
     // The node still has the data for as long as it is a learner.
-    let node = moving
-        .from
-        .filter(|node| record.learners.contains(node) && state.stays(*node))?;
-    let rank = |&node: &u64| Rank::of(state, table, (group, GroupId::new(record.id)), node);
-    if rank(&node)
-        .outranks(record.voters.iter().map(rank))
-        .is_some()
-    {
+    let node = moving.from?;
+    if !record.learners.contains(&node) || !state.stays(node) {
+        return None;
+    }
+
+    let rank = |node: u64| Rank::of(state, table, (group, GroupId::new(record.id)), node);
+    let voter_ranks = record.voters.iter().map(|&voter| rank(voter));
+    if rank(node).outranks(voter_ranks).is_some() {
         return Some(node);
     }
+
     // The meta group may have fewer voters than its factor on purpose.
-    let is_needed = state.meta.as_ref() != Some(group) && state.lacks_replicas(group);
+    let is_needed = !state.is_meta_group(group) && state.lacks_replicas(group);
     let is_available = !state.is_vacating(node) && !table.is_lost(node);
     (moving.to.is_none() && is_needed && is_available).then_some(node)
 }
@@ -154,19 +185,24 @@ pub(crate) fn is_hopeless(
     stall: Stall,
     patience: Duration,
 ) -> Option<Hopeless> {
-    let to = moving.to.filter(|_| moving.stage == MoveStage::Adding)?;
+    let to = moving.arriving()?;
     let record = state.groups.get(group)?;
-    let voters = record.voters.iter().copied().filter(|&it| it != to);
-    let can_commit = table.judge(record.id, voters).can_commit();
-    let limit = match stall.has_responded {
-        true => patience * (COPY_PATIENCE << stall.strikes),
-        false => patience,
+    let other_voters = record.voters.iter().copied().filter(|&voter| voter != to);
+    let can_commit = table.judge(record.id, other_voters).can_commit();
+    let limit = if stall.has_responded {
+        patience * (COPY_PATIENCE << stall.strikes)
+    } else {
+        patience
     };
+
     if !table.may_receive(to) || state.is_vacating(to) || !can_commit {
         return Some(Hopeless::Unavailable);
     }
     let has_failed = table.trouble(to, record.id) == Some(Trouble::Failed);
-    (has_failed || stall.duration >= limit).then_some(Hopeless::Fruitless)
+    if has_failed || stall.duration >= limit {
+        return Some(Hopeless::Fruitless);
+    }
+    None
 }
 
 #[cfg(test)]
@@ -248,7 +284,10 @@ mod tests {
         let table = Table::default().with(&[2], |row| row.is_stopping = true);
         let planned = plan(Inputs::new(&meta.state(), &table), 14);
         assert_eq!(
-            Vec::from_iter(planned.iter().map(|it| (it.from, it.to))),
+            planned
+                .iter()
+                .map(|it| (it.from, it.to))
+                .collect::<Vec<_>>(),
             [(Some(2), None); 6]
         );
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::GroupName;
-use crate::data::meta::{MetaState, NodeStanding};
+use crate::data::meta::MetaState;
 use crate::data::operations::Intent;
 use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 
@@ -26,10 +26,11 @@ pub(crate) fn newly_needed(
     is_drained: &dyn Fn(u64) -> bool,
 ) -> Option<u64> {
     let drained = after.voters.iter().find(|voter| is_drained(voter.node))?;
-    let can_commit: Tolerates = GroupVerdict::can_commit_without;
-    let mut checks = PROMISES.into_iter().chain([can_commit]);
-    let is_needed = checks.any(|holds| holds(before, is_drained) && !holds(after, is_drained));
-    is_needed.then_some(drained.node)
+    let is_broken = |promise: Tolerates| promise(before, is_drained) && !promise(after, is_drained);
+    if PROMISES.into_iter().any(is_broken) || is_broken(GroupVerdict::can_commit_without) {
+        return Some(drained.node);
+    }
+    None
 }
 
 /// The nodes that may be stopped at any moment, and the operations that may take a vote meanwhile.
@@ -44,11 +45,15 @@ impl<'a> Stops<'a> {
     /// Collects the operations in progress. The drained nodes are those of them that have not
     /// restarted yet.
     pub(crate) fn new(state: &'a MetaState, drained: BTreeSet<u64>) -> Self {
-        let intents = state.operations.running.iter().map(|it| &it.intent);
         Self {
             state,
             drained,
-            intents: intents.collect(),
+            intents: state
+                .operations
+                .running
+                .iter()
+                .map(|operation| &operation.intent)
+                .collect(),
         }
     }
 
@@ -64,6 +69,7 @@ impl<'a> Stops<'a> {
         if let Intent::Drain { node, .. } = *intent {
             after.drained.insert(node);
         }
+
         let has_something_to_lose = |promise| match *intent {
             Intent::Drain { node, .. } => {
                 let own = verdict.voters.iter().find(|voter| voter.node == node);
@@ -74,7 +80,10 @@ impl<'a> Stops<'a> {
             // Without a drain, the leader itself keeps the votes that the group needs.
             _ => {
                 self.keeps(promise, name, verdict)
-                    && verdict.voters.iter().any(|voter| self.stops(voter.node))
+                    && verdict
+                        .voters
+                        .iter()
+                        .any(|voter| self.is_drained(voter.node))
             }
         };
         PROMISES
@@ -82,7 +91,7 @@ impl<'a> Stops<'a> {
             .any(|promise| has_something_to_lose(promise) && !after.keeps(promise, name, verdict))
     }
 
-    fn stops(&self, node: u64) -> bool {
+    fn is_drained(&self, node: u64) -> bool {
         self.drained.contains(&node)
     }
 
@@ -90,41 +99,53 @@ impl<'a> Stops<'a> {
     /// with those that it is about to have.
     fn keeps(&self, promise: Tolerates, name: &GroupName, verdict: &GroupVerdict) -> bool {
         let mut next = verdict.clone();
-        let recorded = self.state.groups.get(name).into_iter();
-        for &node in recorded.flat_map(|it| it.voters.intersection(&self.drained)) {
-            next.voters.retain(|it| it.node != node);
-            next.voters.push(Voter::new(node, VoterState::Down));
+        for node in self.state.recorded_voters(name) {
+            if self.is_drained(node) {
+                next.voters.retain(|voter| voter.node != node);
+                next.voters.push(Voter::new(node, VoterState::Down));
+            }
         }
-        next.voters.retain(|it| !self.leaves(name, it.node));
-        [verdict, &next]
-            .into_iter()
-            .all(|verdict| promise(verdict, &|node| self.stops(node)))
+        next.voters.retain(|voter| !self.leaves(name, voter.node));
+
+        let is_drained = |node| self.is_drained(node);
+        promise(verdict, &is_drained) && promise(&next, &is_drained)
     }
 
     /// Returns whether `node` is about to lose its vote in `group` without a substitute. A
     /// substitute catches up before the exchange, so the group loses nothing by that.
     fn leaves(&self, group: &GroupName, node: u64) -> bool {
-        let takes_vote = |intent: &&Intent| match intent {
+        let has_operation = self.intents.iter().any(|intent| match intent {
             Intent::Rebuild {
-                group: name,
-                node: it,
+                group: rebuilt_group,
+                node: rebuilt_node,
                 ..
-            } => (name, *it) == (group, node),
-            &&Intent::Remove { node: it } => it == node && !self.has_substitutes(group),
+            } => rebuilt_group == group && *rebuilt_node == node,
+            Intent::Remove { node: removed } => *removed == node && !self.has_substitutes(group),
             _ => false,
-        };
-        let moving = self.state.replica_move(group);
-        self.intents.iter().any(takes_vote)
-            || moving.is_some_and(|it| (it.from, it.to) == (Some(node), None))
+        });
+        let has_move = self
+            .state
+            .replica_move(group)
+            .is_some_and(|moving| moving.from == Some(node) && moving.to.is_none());
+        has_operation || has_move
     }
 
     fn has_substitutes(&self, group: &GroupName) -> bool {
-        let is_removed = |node| self.intents.iter().any(|it| it.removed() == Some(node));
-        let nodes = self.state.nodes.iter();
-        let staying = nodes.filter(|(_, it)| it.standing == NodeStanding::Member);
-        let staying = staying.filter(|(node, _)| !is_removed(**node)).count();
-        let factor = self.state.replication_factor(group);
-        factor.is_some_and(|it| staying >= it)
+        let Some(factor) = self.state.replication_factor(group) else {
+            return false;
+        };
+        let is_removed = |node| {
+            self.intents
+                .iter()
+                .any(|intent| intent.removed() == Some(node))
+        };
+        let staying = self
+            .state
+            .nodes
+            .keys()
+            .filter(|&&node| self.state.is_full_member(node) && !is_removed(node))
+            .count();
+        staying >= factor
     }
 }
 

@@ -41,9 +41,8 @@ impl LedGroup {
     /// Returns whether no voter is passed over for a reason that may pass, such as lag, slowness or
     /// a broken link.
     pub(crate) fn can_use_every_voter(&self) -> bool {
-        let mut voters = self.ranks.iter();
-        voters.all(|(node, rank)| {
-            (rank.fitness, rank.cuts) == (Fitness::Fit, 0) && self.candidates.contains(node)
+        self.ranks.iter().all(|(node, rank)| {
+            rank.fitness == Fitness::Fit && rank.cuts == 0 && self.candidates.contains(node)
         })
     }
 }
@@ -55,8 +54,9 @@ pub(crate) fn successor(
     candidates: impl Iterator<Item = (u64, Rank, u64)>,
     salt: u64,
 ) -> Option<u64> {
-    let best = candidates.min_by_key(|&(node, rank, lag)| (rank.as_leader(), lag, node ^ salt));
-    best.map(|(node, ..)| node)
+    candidates
+        .min_by_key(|&(node, rank, lag)| (rank.as_leader(), lag, node ^ salt))
+        .map(|(node, ..)| node)
 }
 
 /// A planned leadership transfer.
@@ -92,11 +92,13 @@ pub(crate) fn balance(groups: &[LedGroup]) -> Vec<Handover> {
 /// one exists. Those groups are spread as evenly as possible, and no other group moves. The node is
 /// about to stop, so a candidate that is not fit is better than none.
 pub(crate) fn drain(groups: &[LedGroup], node: u64) -> Vec<Handover> {
-    let assignments = groups.iter().map(|group| match group.leader == node {
-        true => Assignment::new(group, |it| {
-            it != node && group.rank(it).fitness < Fitness::Unable
-        }),
-        false => Assignment::pinned(group),
+    let assignments = groups.iter().map(|group| {
+        if group.leader != node {
+            return Assignment::pinned(group);
+        }
+        Assignment::new(group, |candidate| {
+            candidate != node && group.rank(candidate).fitness < Fitness::Unable
+        })
     });
     solve(assignments.collect())
 }
@@ -105,26 +107,30 @@ pub(crate) fn drain(groups: &[LedGroup], node: u64) -> Vec<Handover> {
 #[derive(Debug)]
 struct Assignment<'a> {
     group: &'a LedGroup,
-    open: Vec<u64>,
+    eligible: Vec<u64>,
     holder: u64,
 }
 
 impl<'a> Assignment<'a> {
     fn new(group: &'a LedGroup, may_lead: impl Fn(u64) -> bool) -> Self {
-        let allowed = group.candidates.iter().copied().filter(|&it| may_lead(it));
+        let allowed = group
+            .candidates
+            .iter()
+            .copied()
+            .filter(|&node| may_lead(node));
         let position = |node| group.rank(node).as_leader();
         let best = allowed.clone().map(position).min();
-        let open: Vec<_> = allowed
+        let eligible: Vec<_> = allowed
             .filter(|&node| Some(position(node)) == best)
             .collect();
-        let Some(&first) = open.first() else {
+        let Some(&first) = eligible.first() else {
             return Self::pinned(group);
         };
         // If the leader cannot stay, start with any candidate. Cycle cancelling finds the best one.
-        let stays = open.contains(&group.leader);
+        let stays = eligible.contains(&group.leader);
         Self {
             group,
-            open,
+            eligible,
             holder: if stays { group.leader } else { first },
         }
     }
@@ -132,7 +138,7 @@ impl<'a> Assignment<'a> {
     fn pinned(group: &'a LedGroup) -> Self {
         Self {
             group,
-            open: vec![group.leader],
+            eligible: vec![group.leader],
             holder: group.leader,
         }
     }
@@ -140,7 +146,9 @@ impl<'a> Assignment<'a> {
     /// Returns how the total number of transfers changes (-1, 0 or 1) if the plan assigns this
     /// group to `node` instead of the node chosen so far.
     fn moves(&self, node: u64) -> i64 {
-        i64::from(node != self.group.leader) - i64::from(self.holder != self.group.leader)
+        let is_moved_now = self.holder != self.group.leader;
+        let would_be_moved = node != self.group.leader;
+        i64::from(would_be_moved) - i64::from(is_moved_now)
     }
 }
 
@@ -153,11 +161,12 @@ const UNEVEN: i64 = 1 << 32;
 
 fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
     assignments.sort_by(|one, other| one.group.name.cmp(&other.group.name));
-    let open = assignments
+    let nodes: BTreeSet<u64> = assignments
         .iter()
-        .flat_map(|assignment| assignment.open.iter().copied());
-    let nodes: BTreeSet<u64> = open.collect();
+        .flat_map(|assignment| assignment.eligible.iter().copied())
+        .collect();
     let nodes: Vec<u64> = nodes.into_iter().collect();
+
     // Each cycle lowers the cost by at least one, so the loop terminates.
     loop {
         let edges = edges(&assignments, &nodes);
@@ -170,15 +179,25 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
             }
         }
     }
-    let moved = assignments
+
+    assignments
         .iter()
-        .filter(|assignment| assignment.holder != assignment.group.leader);
-    let handovers = moved.map(|assignment| Handover {
-        group: assignment.group.name.clone(),
-        from: assignment.group.leader,
-        to: assignment.holder,
-    });
-    handovers.collect()
+        .filter(|assignment| assignment.holder != assignment.group.leader)
+        .map(|assignment| Handover {
+            group: assignment.group.name.clone(),
+            from: assignment.group.leader,
+            to: assignment.holder,
+        })
+        .collect()
+}
+
+/// A group that could move from one node to another. The lowest offer is the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    /// The change in the number of transfers.
+    moves: i64,
+    /// The index of the group's assignment.
+    assignment: usize,
 }
 
 /// Builds the edges of the graph that the planner searches for cycles.
@@ -192,41 +211,53 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
 fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
     let hub = nodes.len();
     let mut load = vec![0_i64; hub];
-    let mut cheapest = vec![vec![None; hub]; hub];
+    let mut cheapest: Vec<Vec<Option<Offer>>> = vec![vec![None; hub]; hub];
     for (index, assignment) in assignments.iter().enumerate() {
         // A holder is always one of its group's eligible nodes.
         let Ok(from) = nodes.binary_search(&assignment.holder) else {
             continue;
         };
         load[from] += 1;
-        for node in assignment
-            .open
-            .iter()
-            .filter(|&&node| node != assignment.holder)
-        {
-            if let Ok(to) = nodes.binary_search(node) {
-                let offer = (assignment.moves(*node), index);
-                let best = cheapest[from][to].get_or_insert(offer);
-                *best = offer.min(*best);
+        for &node in &assignment.eligible {
+            if node != assignment.holder
+                && let Ok(to) = nodes.binary_search(&node)
+            {
+                let offer = Offer {
+                    moves: assignment.moves(node),
+                    assignment: index,
+                };
+                if cheapest[from][to].is_none_or(|best| offer < best) {
+                    cheapest[from][to] = Some(offer);
+                }
             }
         }
     }
-    let edge = |from, to, cost, carried| Edge {
-        from,
-        to,
-        cost,
-        carried,
-    };
+
     let mut edges = Vec::new();
     for (from, (offers, load)) in cheapest.into_iter().zip(load).enumerate() {
-        let offers = offers.into_iter().enumerate();
-        edges.extend(offers.filter_map(|(to, offer)| {
-            let (moves, assignment) = offer?;
-            Some(edge(from, to, moves, Some(assignment)))
-        }));
+        for (to, offer) in offers.into_iter().enumerate() {
+            if let Some(offer) = offer {
+                edges.push(Edge {
+                    from,
+                    to,
+                    cost: offer.moves,
+                    carried: Some(offer.assignment),
+                });
+            }
+        }
         // Gaining a group costs (load + 1)^2 - load^2, and losing one costs (load - 1)^2 - load^2.
-        edges.push(edge(from, hub, UNEVEN * (2 * load + 1), None));
-        edges.push(edge(hub, from, UNEVEN * (1 - 2 * load), None));
+        edges.push(Edge {
+            from,
+            to: hub,
+            cost: UNEVEN * (2 * load + 1),
+            carried: None,
+        });
+        edges.push(Edge {
+            from: hub,
+            to: from,
+            cost: UNEVEN * (1 - 2 * load),
+            carried: None,
+        });
     }
     edges
 }
@@ -246,32 +277,43 @@ struct Edge {
 fn negative_cycle(vertices: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
     // Start from every vertex at zero cost, because the cycle may be anywhere.
     let mut cost = vec![0; vertices];
-    let mut before: Vec<Option<&Edge>> = vec![None; vertices];
+    let mut predecessors: Vec<Option<&Edge>> = vec![None; vertices];
     // Without a negative cycle, costs stop falling within one round per vertex.
     for _ in 0..=vertices {
-        let mut cheaper = None;
+        let mut last_improved = None;
         for edge in edges {
             let through = cost[edge.from] + edge.cost;
             if through < cost[edge.to] {
                 cost[edge.to] = through;
-                before[edge.to] = Some(edge);
-                cheaper = Some(edge.to);
+                predecessors[edge.to] = Some(edge);
+                last_improved = Some(edge.to);
             }
         }
-        // Walking back one step per vertex ends either on a cycle or at a start. This usually finds
-        // a cycle long before the last round.
-        let back = (0..vertices).try_fold(cheaper?, |at, _| Some(before[at]?.from));
-        if let Some(end) = back {
-            let mut cycle = Vec::new();
-            let mut vertex = end;
-            while let Some(edge) = before[vertex] {
-                cycle.push(edge);
-                vertex = edge.from;
-                if vertex == end {
-                    return Some(cycle);
-                }
-            }
+        // If no cost has fallen, there is no negative cycle.
+        let improved = last_improved?;
+        // This usually finds a cycle long before the last round.
+        if let Some(cycle) = cycle_before(improved, &predecessors) {
+            return Some(cycle);
         }
     }
     None
+}
+
+/// Follows the `predecessors` back from `vertex`, and returns the cycle that they lead to, if any.
+fn cycle_before<'a>(mut vertex: usize, predecessors: &[Option<&'a Edge>]) -> Option<Vec<&'a Edge>> {
+    // Walking back one step per vertex ends either on a cycle or at a start.
+    for _ in 0..predecessors.len() {
+        vertex = predecessors[vertex]?.from;
+    }
+
+    let end = vertex;
+    let mut cycle = Vec::new();
+    loop {
+        let edge = predecessors[vertex]?;
+        cycle.push(edge);
+        vertex = edge.from;
+        if vertex == end {
+            return Some(cycle);
+        }
+    }
 }

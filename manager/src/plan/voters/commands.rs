@@ -20,11 +20,14 @@ pub(crate) fn assignments(
         }
     }
     let is_paused = !changes.is_empty() && super::paused(state).next().is_some();
-    let groups = changes.into_iter().filter_map(|(name, changes)| {
-        let commands = commands(state, name, &changes, is_paused)?;
-        Some((name.clone(), commands))
-    });
-    groups.collect()
+
+    let mut assignments = BTreeMap::new();
+    for (name, changes) in changes {
+        if let Some(commands) = commands(state, name, &changes, is_paused) {
+            assignments.insert(name.clone(), commands);
+        }
+    }
+    assignments
 }
 
 fn commands(
@@ -33,38 +36,62 @@ fn commands(
     changes: &[&Planned],
     is_paused: bool,
 ) -> Option<Vec<MetaCommand>> {
-    let Some(settings) = state.spread_settings(name).filter(|_| !is_paused) else {
-        let place = |node| MetaCommand::Place {
+    let settings = match state.spread_settings(name) {
+        Some(settings) if !is_paused => settings,
+        _ => return Some(promotions(name, changes)),
+    };
+
+    let mut roles = Vec::new();
+    for change in changes {
+        if let Some(node) = change.to {
+            roles.push((node, SpreadRole::Voter));
+        }
+        if let Some(node) = change.from
+            && !state.is_vacating(node)
+        {
+            roles.push((node, SpreadRole::Standby));
+        }
+        let is_release = change.from.is_none() && change.to.is_none();
+        if is_release
+            && let Some(&node) = settings
+                .standby
+                .iter()
+                .rfind(|&&node| !state.is_vacating(node))
+        {
+            roles.push((node, SpreadRole::Released));
+        }
+    }
+    if roles.is_empty() {
+        return None;
+    }
+
+    // Each command names the voters that it expects, so an outdated plan has no effect.
+    let mut voters = state.groups.get(name)?.voters.clone();
+    let mut commands = Vec::new();
+    for (node, role) in roles {
+        commands.push(MetaCommand::Zones(ZoneCommand::Assign {
+            group: name.clone(),
+            voters: voters.clone(),
+            node,
+            role,
+        }));
+        match role {
+            SpreadRole::Voter => voters.insert(node),
+            SpreadRole::Standby | SpreadRole::Released => voters.remove(&node),
+        };
+    }
+    Some(commands)
+}
+
+/// Returns the commands that only add the new voters, for a group that is not being spread.
+fn promotions(name: &GroupName, changes: &[&Planned]) -> Vec<MetaCommand> {
+    changes
+        .iter()
+        .filter_map(|change| change.to)
+        .map(|node| MetaCommand::Place {
             node,
             groups: GroupSelection::Some([name.clone()].into()),
             role: Some(GroupRole::Voter),
-        };
-        return Some(changes.iter().filter_map(|it| it.to).map(place).collect());
-    };
-    let stays = |node: &u64| !state.is_vacating(*node);
-    let roles = changes.iter().flat_map(|change| {
-        let is_release = change.from.is_none() && change.to.is_none();
-        let released = settings.standby.iter().copied().rfind(stays);
-        [
-            (change.to, SpreadRole::Voter),
-            (change.from.filter(stays), SpreadRole::Standby),
-            (released.filter(|_| is_release), SpreadRole::Released),
-        ]
-    });
-    // Each command names the voters that it expects, so an outdated plan has no effect.
-    let mut voters = state.groups.get(name)?.voters.clone();
-    let commands = roles.filter_map(|(node, role)| {
-        let assign = ZoneCommand::Assign {
-            group: name.clone(),
-            voters: voters.clone(),
-            node: node?,
-            role,
-        };
-        match role {
-            SpreadRole::Voter => voters.insert(node?),
-            SpreadRole::Standby | SpreadRole::Released => voters.remove(&node?),
-        };
-        Some(MetaCommand::Zones(assign))
-    });
-    Some(Vec::from_iter(commands)).filter(|it| !it.is_empty())
+        })
+        .collect()
 }

@@ -52,7 +52,7 @@ fn add_node(meta: &Meta, node: u64) {
 fn add_family(meta: &Meta, family: &str, shards: u32, nodes: u64) {
     set_factor(meta, family, 3);
     let names = ShardFamily::new(family, shards).unwrap();
-    for group in NewGroup::spread(names.groups(), &Vec::from_iter(1..=nodes), 3) {
+    for group in NewGroup::spread(names.groups(), &(1..=nodes).collect::<Vec<_>>(), 3) {
         let name = group.name.clone();
         apply(meta, MetaCommand::CreateGroup(group));
         let id = meta.state().groups[&name].id;
@@ -387,12 +387,16 @@ fn new_groups_avoid_dead_nodes_and_are_refused_without_a_majority() {
     set_factor(&meta, "new", 3);
     let state = meta.state();
     let voters = |family, down: &[u64]| {
-        let names = Vec::from_iter(ShardFamily::new(family, 2).unwrap().groups());
+        let names = ShardFamily::new(family, 2)
+            .unwrap()
+            .groups()
+            .collect::<Vec<_>>();
         let groups = place(Inputs::new(&state, &Table::down(down)), &names)?;
         assert!(groups.iter().all(|it| !down.contains(&it.founder)));
-        Ok(Vec::from_iter(
-            groups.into_iter().map(|it| Vec::from_iter(it.voters)),
-        ))
+        Ok(groups
+            .into_iter()
+            .map(|it| Vec::from_iter(it.voters))
+            .collect::<Vec<_>>())
     };
     assert_eq!(voters("new", &[]), Ok(vec![vec![1, 3, 5], vec![2, 4, 6]]));
     assert_eq!(
@@ -575,7 +579,7 @@ proptest! {
                 apply(&meta, MetaCommand::Replication(ReplicationCommand::Vacate { node }));
             }
         }
-        rebalance_on_disks(&meta, &Vec::from_iter(nodes.iter().map(|it| it.2)), &table);
+        rebalance_on_disks(&meta, &nodes.iter().map(|it| it.2).collect::<Vec<_>>(), &table);
         rebalance(&meta);
         let state = meta.state();
         let staying = state.nodes.keys().filter(|&&it| !state.is_vacating(it)).count();

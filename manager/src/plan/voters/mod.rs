@@ -99,35 +99,42 @@ pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
 /// has ended and its departing voters have left. A surplus voter is removed sooner or later, even if
 /// too few nodes are known to be up for that now.
 pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
-    model_of(inputs, group).is_some_and(|model| {
-        let it = &model.groups[0];
-        model.staying(it).count() > it.count || will_grow(&model)
-    })
+    let Some(model) = model_of(inputs, group) else {
+        return false;
+    };
+    let group = &model.groups[0];
+    model.staying(group).count() > group.count || will_grow(&model)
 }
 
 /// Returns the voters that `group` keeps once its departing and surplus voters have left. Returns
 /// `None` if the planner will add a voter first, or does not decide the number of voters.
 pub(super) fn remaining_voters(inputs: Inputs<'_>, group: &GroupName) -> Option<BTreeSet<u64>> {
-    let mut model = model_of(inputs, group).filter(|it| !will_grow(it))?;
+    let mut model = model_of(inputs, group)?;
+    if will_grow(&model) {
+        return None;
+    }
     while let Some(change) = model.trim(0) {
         model.apply(0, change);
     }
     let staying = model.staying(&model.groups[0]);
-    Some(staying.map(|it| model.nodes[it].id).collect())
+    Some(staying.map(|voter| model.nodes[voter].id).collect())
 }
 
 /// Returns a model that has only `group`, as it will be after its current move. Returns `None` if the
 /// planner does not decide the number of its voters.
 fn model_of<'a>(inputs: Inputs<'a>, group: &GroupName) -> Option<Model<'a>> {
     let mut model = Model::new(inputs, |name| name == group);
-    let it = model.groups.first_mut().filter(|it| it.kind != Kind::Meta);
-    it?.is_busy = false;
+    let modelled = model.groups.first_mut()?;
+    if modelled.kind == Kind::Meta {
+        return None;
+    }
+    modelled.is_busy = false;
     Some(model)
 }
 
 /// Returns whether the planner will give the only group of `model` a new voter.
 fn will_grow(model: &Model<'_>) -> bool {
-    model.replenish(0).is_some_and(|it| it.1.is_some())
+    model.replenish(0).is_some_and(|change| change.to.is_some())
 }
 
 /// Returns whether a group whose voters have these `ranks` is only repaired, until an operator has
@@ -146,18 +153,22 @@ pub(crate) fn is_held(mut ranks: impl Iterator<Item = Rank> + Clone) -> bool {
 
 /// Returns whether `node` may take over the votes of other nodes, if it is fit.
 pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
-    let is_member = state.standing(node) == Some(NodeStanding::Member);
-    is_member && !state.is_vacating(node) && state.is_recruitable(node)
+    state.is_full_member(node) && !state.is_vacating(node) && state.is_recruitable(node)
 }
 
 /// Returns a member that has no zone although another member has one. The replicas of groups with a
 /// factor are then only repaired, because any other move might have to be undone.
 pub(crate) fn awaits_zone(state: &MetaState) -> Option<u64> {
-    let is_member = |&node: &u64| state.standing(node) == Some(NodeStanding::Member);
-    let members = state.nodes.keys().copied().filter(is_member);
-    let mut members = members.filter(|&node| !state.is_vacating(node));
+    let mut members = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|&node| state.is_full_member(node) && !state.is_vacating(node));
     let has_zones = members.clone().any(|node| state.zone(node).is_some());
-    members.find(|&node| has_zones && state.zone(node).is_none())
+    if !has_zones {
+        return None;
+    }
+    members.find(|&node| state.zone(node).is_none())
 }
 
 /// The reason why the voters of groups without a factor are not spread across zones at the moment.
@@ -190,12 +201,21 @@ impl fmt::Display for Paused {
 
 /// Returns the nodes that spreading is waiting for.
 pub(crate) fn paused(state: &MetaState) -> impl Iterator<Item = Paused> {
-    let staying = state.nodes.iter().filter(|it| !state.is_vacating(*it.0));
-    staying.filter_map(|(&node, entry)| {
-        let votes = || state.groups.values().any(|it| it.voters.contains(&node));
-        match entry.standing {
-            NodeStanding::Joining => Some(Paused::Joining(node)),
-            _ => (state.zone(node).is_none() && votes()).then_some(Paused::NoZone(node)),
+    let is_voter = |node: u64| {
+        state
+            .groups
+            .values()
+            .any(|group| group.voters.contains(&node))
+    };
+    state.nodes.iter().filter_map(move |(&node, entry)| {
+        if state.is_vacating(node) {
+            None
+        } else if entry.standing == NodeStanding::Joining {
+            Some(Paused::Joining(node))
+        } else if state.zone(node).is_none() && is_voter(node) {
+            Some(Paused::NoZone(node))
+        } else {
+            None
         }
     })
 }

@@ -8,7 +8,6 @@ use quicraft_transport::GroupId;
 use super::{Inputs, Planned, awaits_zone, is_eligible, is_held, paused};
 use crate::GroupName;
 use crate::data::meta::{GroupRecord, META_VOTERS_MAX, MetaState, NodeStanding};
-use crate::data::replication::MoveStage;
 use crate::data::zones::{GroupZones, Zone};
 use crate::observation::compare::Doubt;
 use crate::observation::peers::Table;
@@ -19,8 +18,61 @@ use crate::plan::stops::newly_needed;
 /// copy until it has written its next snapshot.
 const ROOM_FACTOR: i64 = 2;
 
-/// The positions of the nodes that a change takes a vote from and gives a vote to.
-pub(super) type Change = (Option<usize>, Option<usize>);
+/// A change to the voters of one group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change {
+    /// The position of the node that loses its vote.
+    pub(super) from: Option<usize>,
+    /// The position of the node that gains a vote.
+    pub(super) to: Option<usize>,
+}
+
+impl Change {
+    /// Leaves the voters as they are.
+    pub(super) const NONE: Self = Self {
+        from: None,
+        to: None,
+    };
+
+    pub(super) const fn remove(from: usize) -> Self {
+        Self {
+            from: Some(from),
+            to: None,
+        }
+    }
+
+    pub(super) const fn exchange(from: usize, to: usize) -> Self {
+        Self {
+            from: Some(from),
+            to: Some(to),
+        }
+    }
+}
+
+/// The number of groups in which a node votes. Loads are ordered by the first field, then the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Load {
+    /// The groups of one family.
+    pub(super) in_family: usize,
+    /// All groups other than the meta group.
+    pub(super) total: usize,
+}
+
+/// How badly a group's voters are spread. Penalties are ordered by the first field, then the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Penalty {
+    /// The number of pairs of voters that share a zone.
+    shared_zones: usize,
+    /// The number of preferred leader zones before the first that has a voter.
+    missed_leader_zones: usize,
+}
+
+impl Penalty {
+    pub(super) const NONE: Self = Self {
+        shared_zones: 0,
+        missed_leader_zones: 0,
+    };
+}
 
 /// The reason why the planner chooses a group's voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,12 +125,19 @@ impl Group<'_> {
     /// Returns whether the group needs a substitute for `node`. Without a factor, an outage moves no
     /// voter, however long it lasts.
     pub(super) fn loses(&self, node: &Node<'_>) -> bool {
-        node.is_departing || node.is_lost && self.kind == Kind::Factor
+        node.is_departing || (node.is_lost && self.kind == Kind::Factor)
     }
 
     /// Returns whether `node` has the group's data without voting, and may be promoted.
     fn has_data_on(&self, node: u64) -> bool {
-        self.is_meta || matches!(self.kind, Kind::Spread(it) if it.standby.contains(&node))
+        self.is_meta || self.has_standby(node)
+    }
+
+    fn has_standby(&self, node: u64) -> bool {
+        match self.kind {
+            Kind::Spread(settings) => settings.standby.contains(&node),
+            Kind::Factor | Kind::Meta => false,
+        }
     }
 }
 
@@ -99,8 +158,8 @@ impl<'a> Model<'a> {
     /// places.
     pub(super) fn new(inputs: Inputs<'a>, is_included: impl Fn(&GroupName) -> bool) -> Self {
         let Inputs { state, table, .. } = inputs;
-        let nodes = state.admitted().map(|entry| entry.record.node);
-        let nodes = nodes.map(|id| {
+        let nodes = state.admitted().map(|entry| {
+            let id = entry.record.node;
             let is_departing = state.is_vacating(id) || inputs.departing == Some(id);
             Node {
                 id,
@@ -121,19 +180,27 @@ impl<'a> Model<'a> {
             held: Vec::new(),
             planned: Vec::new(),
         };
+
         let spreads = state.zones.is_some() && paused(state).next().is_none();
-        for (name, record) in state.groups.iter().filter(|it| is_included(it.0)) {
-            let zones = state.spread_settings(name).filter(|_| spreads);
-            let is_left =
-                |it: u64| state.meta.as_ref() == Some(name) && record.voters.contains(&it);
-            let (kind, count) = match (state.replication_factor(name), zones) {
-                (Some(factor), _) => (Kind::Factor, factor),
-                (None, Some(zones)) => (Kind::Spread(zones), zones.voters.max(1)),
-                _ if inputs.departing.is_some_and(is_left) => (Kind::Meta, META_VOTERS_MAX),
-                _ => continue,
+        for (name, record) in &state.groups {
+            if !is_included(name) {
+                continue;
+            }
+            let loses_meta_voter = state.is_meta_group(name)
+                && inputs
+                    .departing
+                    .is_some_and(|node| record.voters.contains(&node));
+            let (kind, count) = if let Some(factor) = state.replication_factor(name) {
+                (Kind::Factor, factor)
+            } else if spreads && let Some(settings) = state.spread_settings(name) {
+                (Kind::Spread(settings), settings.voters.max(1))
+            } else if loses_meta_voter {
+                (Kind::Meta, META_VOTERS_MAX)
+            } else {
+                continue;
             };
             if let Some(size) = (inputs.size)(name, record.id) {
-                model.add_group(state, (name, record), (kind, count), size);
+                model.add_group(name, record, kind, count, size);
             }
         }
         model
@@ -141,21 +208,31 @@ impl<'a> Model<'a> {
 
     fn add_group(
         &mut self,
-        state: &'a MetaState,
-        (name, record): (&'a GroupName, &'a GroupRecord),
-        (kind, count): (Kind<'a>, usize),
+        name: &'a GroupName,
+        record: &'a GroupRecord,
+        kind: Kind<'a>,
+        count: usize,
         size: u64,
     ) {
-        let is_meta = state.meta.as_ref() == Some(name);
+        let state = self.state;
+        let is_meta = state.is_meta_group(name);
         let is_evened = kind == Kind::Factor && !is_meta;
         // The groups are sorted by name, so each family's groups are adjacent.
-        let previous = self.groups.last();
-        if is_evened && previous.is_none_or(|it| it.name.family() != name.family()) {
+        let begins_family = self
+            .groups
+            .last()
+            .is_none_or(|previous| previous.name.family() != name.family());
+        if is_evened && begins_family {
             self.held.push(vec![BTreeSet::new(); self.nodes.len()]);
         }
-        let (index, moving) = (self.groups.len(), state.replica_move(name));
+
+        let index = self.groups.len();
+        let moving = state.replica_move(name);
         let is_joining = |&node: &u64| state.standing(node) == Some(NodeStanding::Joining);
-        let settings = state.spread_settings(name).filter(|_| kind != Kind::Meta);
+        let zones = match state.spread_settings(name) {
+            Some(settings) if kind != Kind::Meta => Some(settings.policy.leader_zones.as_slice()),
+            _ => None,
+        };
         self.groups.push(Group {
             name,
             record,
@@ -164,32 +241,39 @@ impl<'a> Model<'a> {
             family: is_evened.then(|| self.held.len() - 1),
             count,
             voters: Vec::new(),
-            zones: settings.map(|it| &*it.policy.leader_zones),
+            zones,
             size: i64::try_from(size).unwrap_or(i64::MAX),
             is_busy: moving.is_some()
                 || !record.founded
                 || state.operations.rebuild_in(name).is_some()
-                || kind == Kind::Factor && record.voters.iter().any(is_joining),
+                || (kind == Kind::Factor && record.voters.iter().any(is_joining)),
             has_changed: false,
         });
-        let leaving = moving.and_then(|it| it.from);
-        for &voter in record.voters.iter().filter(|&&it| Some(it) != leaving) {
-            if let Some(node) = self.position(voter) {
+
+        // Model the group as it will be after its current move.
+        let leaving = moving.and_then(|moving| moving.from);
+        for &voter in &record.voters {
+            if Some(voter) != leaving
+                && let Some(node) = self.position(voter)
+            {
                 self.set_voter(index, node, true);
             }
         }
         if let Some(moving) = moving {
-            let arriving = moving.to.filter(|_| moving.stage == MoveStage::Adding);
-            let [from, to] = [leaving, arriving].map(|it| self.position(it?));
-            self.move_data(index, (from, to));
+            let change = Change {
+                from: leaving.and_then(|node| self.position(node)),
+                to: moving.arriving().and_then(|node| self.position(node)),
+            };
+            self.move_data(index, change);
         }
+
         if !is_evened && kind != Kind::Meta {
             self.groups[index].count = self.surviving_count(&self.groups[index]);
         }
     }
 
-    fn position(&self, node: u64) -> Option<usize> {
-        self.nodes.binary_search_by_key(&node, |it| it.id).ok()
+    fn position(&self, id: u64) -> Option<usize> {
+        self.nodes.binary_search_by_key(&id, |node| node.id).ok()
     }
 
     /// Returns the desired number of voters in `group`, or a smaller number if only that many
@@ -201,8 +285,10 @@ impl<'a> Model<'a> {
             *sizes.entry(self.nodes[node].zone).or_default() += 1;
         }
         let survives = |&count: &usize| {
-            let usable = sizes.values().map(|&size| size.min((count - 1) / 2));
-            usable.sum::<usize>() >= count
+            // The loss of one zone must leave a majority.
+            let per_zone_max = (count - 1) / 2;
+            let usable: usize = sizes.values().map(|&size| size.min(per_zone_max)).sum();
+            usable >= count
         };
         let most = group.count.min(self.nodes.len());
         (1..=most).rfind(survives).unwrap_or(group.count)
@@ -211,49 +297,69 @@ impl<'a> Model<'a> {
     fn set_voter(&mut self, index: usize, node: usize, votes: bool) {
         let group = &mut self.groups[index];
         group.voters.retain(|&voter| voter != node);
-        group.voters.extend(votes.then_some(node));
-        if let Some(family) = group.family {
-            match votes {
-                true => self.held[family][node].insert(index),
-                false => self.held[family][node].remove(&index),
-            };
+        if votes {
+            group.voters.push(node);
         }
-        let change = isize::from(!group.is_meta) * if votes { 1 } else { -1 };
-        let total = &mut self.nodes[node].total;
-        *total = total.saturating_add_signed(change);
+
+        if let Some(family) = group.family {
+            let held = &mut self.held[family][node];
+            if votes {
+                held.insert(index);
+            } else {
+                held.remove(&index);
+            }
+        }
+
+        if !group.is_meta {
+            let total = &mut self.nodes[node].total;
+            if votes {
+                *total += 1;
+            } else {
+                *total = total.saturating_sub(1);
+            }
+        }
     }
 
     /// Accounts for the disk space that `change` releases and needs.
-    fn move_data(&mut self, group: usize, (from, to): Change) {
+    fn move_data(&mut self, group: usize, change: Change) {
         let group = &self.groups[group];
-        let from = from.filter(|_| group.family.is_some());
-        let to = to.filter(|&it| !group.has_data_on(self.nodes[it].id));
-        let needed = group.size.saturating_mul(ROOM_FACTOR);
-        for (node, gain) in [(from, group.size), (to, -needed)] {
-            if let Some(room) = node.and_then(|it| self.nodes[it].room.as_mut()) {
-                *room = room.saturating_add(gain);
-            }
+        if let Some(from) = change.from
+            && group.family.is_some()
+            && let Some(room) = &mut self.nodes[from].room
+        {
+            *room = room.saturating_add(group.size);
+        }
+        if let Some(to) = change.to
+            && !group.has_data_on(self.nodes[to].id)
+            && let Some(room) = &mut self.nodes[to].room
+        {
+            *room = room.saturating_sub(group.size.saturating_mul(ROOM_FACTOR));
         }
     }
 
     /// Adds `change` to the plan.
     pub(super) fn apply(&mut self, group: usize, change: Change) {
-        for (node, votes) in [(change.0, false), (change.1, true)] {
-            if let Some(node) = node {
-                self.set_voter(group, node, votes);
-            }
+        if let Some(from) = change.from {
+            self.set_voter(group, from, false);
+        }
+        if let Some(to) = change.to {
+            self.set_voter(group, to, true);
         }
         self.move_data(group, change);
         self.groups[group].has_changed = true;
-        let [from, to] = [change.0, change.1].map(|node| node.map(|it| self.nodes[it].id));
-        let group = self.groups[group].name.clone();
-        self.planned.push(Planned { group, from, to });
+        self.planned.push(Planned {
+            group: self.groups[group].name.clone(),
+            from: change.from.map(|node| self.nodes[node].id),
+            to: change.to.map(|node| self.nodes[node].id),
+        });
     }
 
     /// Returns the number of a node's replicas in `family`, and in all families.
-    pub(super) fn load(&self, family: Option<usize>, node: usize) -> (usize, usize) {
-        let held = family.map_or(0, |family| self.held[family][node].len());
-        (held, self.nodes[node].total)
+    pub(super) fn load(&self, family: Option<usize>, node: usize) -> Load {
+        Load {
+            in_family: family.map_or(0, |family| self.held[family][node].len()),
+            total: self.nodes[node].total,
+        }
     }
 
     /// Returns the rank of the replica that `node` has of `group`, or would have.
@@ -276,27 +382,33 @@ impl<'a> Model<'a> {
     /// Returns the cost of giving `node` a vote in `group`: its rank, whether it needs a copy, and its
     /// load.
     pub(super) fn cost(&self, group: &Group<'_>, node: usize) -> impl Ord + Copy + use<> {
-        let is_standby =
-            matches!(group.kind, Kind::Spread(it) if it.standby.contains(&self.nodes[node].id));
+        let is_standby = group.has_standby(self.nodes[node].id);
         let rank = self.rank(group, node).as_holder();
         (rank, !is_standby, self.load(group.family, node))
     }
 
     /// Returns the voters of `group` that need no substitute.
     pub(super) fn staying(&self, group: &Group<'_>) -> impl Iterator<Item = usize> + Clone {
-        let voters = group.voters.iter().copied();
-        voters.filter(|&voter| !group.loses(&self.nodes[voter]))
+        group
+            .voters
+            .iter()
+            .copied()
+            .filter(|&voter| !group.loses(&self.nodes[voter]))
     }
 
     /// Returns the voters that `group` has after `change`.
     pub(super) fn voters_after(
         &self,
         group: &Group<'_>,
-        (from, to): Change,
+        change: Change,
     ) -> impl Iterator<Item = &Node<'a>> + Clone {
-        let voters = group.voters.iter().copied();
-        let voters = voters.filter(move |&voter| Some(voter) != from).chain(to);
-        voters.map(|voter| &self.nodes[voter])
+        group
+            .voters
+            .iter()
+            .copied()
+            .filter(move |&voter| Some(voter) != change.from)
+            .chain(change.to)
+            .map(|voter| &self.nodes[voter])
     }
 
     /// Returns whether `group` has a working majority both before and after `change`, and does not
@@ -305,53 +417,68 @@ impl<'a> Model<'a> {
         if group.is_busy {
             return false;
         }
-        let [before, after] = [(None, None), change].map(|change| {
+        let verdict_after = |change: Change| {
             let voters = self.voters_after(group, change).map(|voter| voter.id);
             self.table.judge(group.record.id, voters)
-        });
+        };
+        let before = verdict_after(Change::NONE);
+        let after = verdict_after(change);
         let is_drained = |node| self.state.operations.drains(node);
         before.can_commit()
             && after.can_commit()
             && newly_needed(&before, &after, &is_drained).is_none()
     }
 
-    /// Returns how badly the voters of `group` are spread after `change`: the number of pairs that
-    /// share a zone, and the number of preferred leader zones before the first that has a voter.
-    pub(super) fn penalty(&self, group: &Group<'_>, change: Change) -> (usize, usize) {
+    /// Returns how badly the voters of `group` are spread after `change`.
+    pub(super) fn penalty(&self, group: &Group<'_>, change: Change) -> Penalty {
         let Some(preferred) = group.zones else {
-            return (0, 0);
+            return Penalty::NONE;
         };
-        let staying = self.voters_after(group, change);
-        let zones = staying
-            .filter(|it| !group.loses(it))
-            .filter_map(|it| it.zone);
-        let earlier = |(at, zone)| zones.clone().take(at).filter(|it| *it == zone).count();
-        let is_missing = |zone: &&Zone| zones.clone().all(|it| it != *zone);
-        (
-            zones.clone().enumerate().map(earlier).sum(),
-            preferred.iter().take_while(is_missing).count(),
-        )
+        let zones = self
+            .voters_after(group, change)
+            .filter(|voter| !group.loses(voter))
+            .filter_map(|voter| voter.zone);
+
+        let mut shared_zones = 0;
+        for (position, zone) in zones.clone().enumerate() {
+            shared_zones += zones
+                .clone()
+                .take(position)
+                .filter(|&earlier| earlier == zone)
+                .count();
+        }
+        let missed_leader_zones = preferred
+            .iter()
+            .take_while(|&wanted| zones.clone().all(|zone| zone != wanted))
+            .count();
+        Penalty {
+            shared_zones,
+            missed_leader_zones,
+        }
     }
 
-    pub(super) fn can_receive(&self, group: &Group<'_>, node: usize) -> bool {
-        let (it, record) = (&self.nodes[node], group.record);
-        let has_room = |room| room >= group.size.saturating_mul(ROOM_FACTOR);
+    pub(super) fn can_receive(&self, group: &Group<'_>, position: usize) -> bool {
+        let node = &self.nodes[position];
+        let has_data = group.has_data_on(node.id);
+        let has_room = node
+            .room
+            .is_none_or(|room| room >= group.size.saturating_mul(ROOM_FACTOR));
         // Any other learner was added by the application, and is not meant to vote.
-        let is_free = group.has_data_on(it.id)
-            || !record.learners.contains(&it.id) && it.room.is_none_or(has_room);
-        let has_zone = it.zone.is_some() || !matches!(group.kind, Kind::Spread(_));
+        let is_free = has_data || (!group.record.learners.contains(&node.id) && has_room);
+        let has_zone = node.zone.is_some() || !matches!(group.kind, Kind::Spread(_));
         // Evidence against a node without the data concerns a replica that has been deleted.
-        let unusable = if group.has_data_on(it.id) {
+        let unusable = if has_data {
             Doubt::Damaged
         } else {
             Doubt::Failed
         };
-        it.is_eligible
+
+        node.is_eligible
             && is_free
             && has_zone
-            && !group.voters.contains(&node)
-            && self.table.may_receive(it.id)
-            && self.table.doubt(it.id, record.id) < unusable
+            && !group.voters.contains(&position)
+            && self.table.may_receive(node.id)
+            && self.table.doubt(node.id, group.record.id) < unusable
     }
 
     pub(super) fn receivers(&self, group: &Group<'_>) -> impl Iterator<Item = usize> {

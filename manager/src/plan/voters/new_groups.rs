@@ -6,7 +6,7 @@ use quicraft_transport::GroupId;
 
 use super::Inputs;
 use super::model::Model;
-use crate::data::meta::{NUMBERS_END, NodeStanding};
+use crate::data::meta::{MetaState, NUMBERS_END, NodeStanding};
 use crate::observation::peers::Disk;
 use crate::plan::rank::Rank;
 use crate::{GroupName, NewGroup};
@@ -17,57 +17,127 @@ use crate::{GroupName, NewGroup};
 ///
 /// Returns the nodes that are unavailable if a group would have no majority because of them.
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
-    let (Inputs { state, table, .. }, model) = (inputs, Model::new(inputs, |_| true));
-    let is_available = |node| table.is_up(node) && table.disk(node) != Disk::Stalled;
-    let is_member = |id| match state.standing(id) {
-        _ if state.is_vacating(id) => false,
-        // A node that is being added to every group must not miss the new ones.
-        Some(NodeStanding::Joining) => {
-            state.operations.adds_everywhere(id)
-                || state.groups.values().any(|it| it.voters.contains(&id))
+    let mut placer = Placer::new(inputs);
+    names.iter().map(|name| placer.place(name)).collect()
+}
+
+/// Places one new group after another. Nodes are identified by their positions in the model.
+struct Placer<'a> {
+    state: &'a MetaState,
+    model: Model<'a>,
+    /// The number of new groups in which each node votes.
+    held: Vec<usize>,
+    /// The number of new groups that each node bootstraps.
+    led: Vec<usize>,
+}
+
+impl<'a> Placer<'a> {
+    fn new(inputs: Inputs<'a>) -> Self {
+        let model = Model::new(inputs, |_| true);
+        Self {
+            state: inputs.state,
+            held: vec![0; model.nodes.len()],
+            led: vec![0; model.nodes.len()],
+            model,
         }
-        standing => standing == Some(NodeStanding::Member),
-    };
-    let members = (0..model.nodes.len()).filter(|&it| is_member(model.nodes[it].id));
-    // The number of new groups in which each node votes, and the number that it bootstraps.
-    let (mut held, mut led) = (vec![0_usize; model.nodes.len()], vec![0; model.nodes.len()]);
-    let groups = names.iter().map(|name| {
-        let factor = state.replication_factor(name);
-        // The group has no ID yet, so use one that no replica has.
-        let rank = |node| Rank::of(state, table, (name, GroupId::new(NUMBERS_END)), node);
-        let is_candidate = |&it: &usize| factor.is_none() || model.nodes[it].is_eligible;
-        let mut candidates = BTreeSet::from_iter(members.clone().filter(is_candidate));
-        let mut voters: Vec<usize> = Vec::new();
+    }
+
+    fn place(&mut self, name: &GroupName) -> Result<NewGroup, Vec<u64>> {
+        let voters = self.choose_voters(name);
+        let ids = voters.iter().map(|&voter| self.id(voter));
+        let can_commit = self
+            .model
+            .table
+            .judge(NUMBERS_END, ids.clone())
+            .can_commit();
+        let founder = voters
+            .iter()
+            .copied()
+            .filter(|&voter| self.is_available(self.id(voter)))
+            .min_by_key(|&voter| (self.rank(name, voter).ability(), self.led[voter], voter));
+
+        match founder {
+            Some(founder) if can_commit => {
+                let group = NewGroup::new(name.clone(), ids).bootstrapped_by(self.id(founder));
+                self.led[founder] += 1;
+                Ok(group)
+            }
+            _ => Err(ids.filter(|&id| !self.is_available(id)).collect()),
+        }
+    }
+
+    fn choose_voters(&mut self, name: &GroupName) -> Vec<usize> {
+        let nodes = &self.model.nodes;
+        let factor = self.state.replication_factor(name);
+        let mut candidates: BTreeSet<usize> = (0..nodes.len())
+            .filter(|&node| self.joins_new_groups(nodes[node].id))
+            .filter(|&node| factor.is_none() || nodes[node].is_eligible)
+            .collect();
+
+        let mut voters = Vec::new();
         while factor.is_none_or(|factor| voters.len() < factor) {
-            let cost = |&it: &usize| {
-                let (id, zone) = (model.nodes[it].id, model.nodes[it].zone);
-                let neighbours = voters.iter().filter(|&&it| model.nodes[it].zone == zone);
-                let fitness = (
-                    !is_available(id),
-                    !table.may_receive(id),
-                    rank(id).is_drained,
-                );
-                (fitness, neighbours.count(), held[it], model.load(None, it))
-            };
-            let Some(next) = candidates.iter().copied().min_by_key(cost) else {
+            let cheapest = candidates
+                .iter()
+                .copied()
+                .min_by_key(|&node| self.cost(name, node, &voters));
+            let Some(next) = cheapest else {
                 break;
             };
             candidates.remove(&next);
-            held[next] += 1;
+            self.held[next] += 1;
             voters.push(next);
         }
-        let id = |it: usize| model.nodes[it].id;
-        let (up, down): (Vec<_>, Vec<_>) = voters.iter().partition(|&&it| is_available(id(it)));
-        let founder = up
+        voters
+    }
+
+    /// Returns the cost of adding `node` to the `voters` of the group `name`.
+    fn cost(&self, name: &GroupName, node: usize, voters: &[usize]) -> impl Ord + use<> {
+        let nodes = &self.model.nodes;
+        let id = nodes[node].id;
+        let voters_in_zone = voters
             .iter()
-            .copied()
-            .min_by_key(|&voter| (rank(id(voter)).ability(), led[voter], voter));
-        let verdict = table.judge(NUMBERS_END, voters.iter().map(|&it| id(it)));
-        let Some(founder) = founder.filter(|_| verdict.can_commit()) else {
-            return Err(down.into_iter().map(id).collect());
-        };
-        led[founder] += 1;
-        Ok(NewGroup::new(name.clone(), voters.into_iter().map(id)).bootstrapped_by(id(founder)))
-    });
-    groups.collect()
+            .filter(|&&voter| nodes[voter].zone == nodes[node].zone)
+            .count();
+        (
+            !self.is_available(id),
+            !self.model.table.may_receive(id),
+            self.rank(name, node).is_drained,
+            voters_in_zone,
+            self.held[node],
+            self.model.load(None, node),
+        )
+    }
+
+    fn rank(&self, name: &GroupName, node: usize) -> Rank {
+        // The group has no ID yet, so use one that no replica has.
+        let group = (name, GroupId::new(NUMBERS_END));
+        Rank::of(self.state, self.model.table, group, self.id(node))
+    }
+
+    fn id(&self, node: usize) -> u64 {
+        self.model.nodes[node].id
+    }
+
+    fn is_available(&self, id: u64) -> bool {
+        self.model.table.is_up(id) && self.model.table.disk(id) != Disk::Stalled
+    }
+
+    fn joins_new_groups(&self, id: u64) -> bool {
+        if self.state.is_vacating(id) {
+            return false;
+        }
+        match self.state.standing(id) {
+            Some(NodeStanding::Member) => true,
+            // A node that is being added to every group must not miss the new ones.
+            Some(NodeStanding::Joining) => {
+                self.state.operations.adds_everywhere(id)
+                    || self
+                        .state
+                        .groups
+                        .values()
+                        .any(|group| group.voters.contains(&id))
+            }
+            Some(NodeStanding::Leaving | NodeStanding::Removed) | None => false,
+        }
+    }
 }

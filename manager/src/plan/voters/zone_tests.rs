@@ -247,7 +247,10 @@ fn eligible_meta_learner_replaces_a_departing_voter_without_zones() {
             0,
         );
         assert!(planned.iter().all(|it| it.group == meta));
-        Vec::from_iter(planned.into_iter().filter_map(|it| it.to))
+        planned
+            .into_iter()
+            .filter_map(|it| it.to)
+            .collect::<Vec<_>>()
     };
     assert_eq!(substitutes(Some(2), &[]), [10]);
     assert_eq!(substitutes(Some(2), &[10]), [11]);
@@ -412,7 +415,7 @@ proptest! {
         zones in "abc[a-d]{2,5}",
         voters in proptest::collection::btree_set(1..6_u64, 3..6),
         removed in proptest::collection::btree_set(1..6_u64, 1..3),
-        order in Just(Vec::from_iter(1..9_u64)).prop_shuffle(),
+        order in Just((1..9_u64).collect::<Vec<_>>()).prop_shuffle(),
     ) {
         let (cluster, group) = (Cluster::new(&zones, &[&Vec::from_iter(voters)]), orders(0));
         cluster.spread(&[]);
@@ -449,7 +452,7 @@ proptest! {
         down in proptest::collection::vec(1..11_u64, 0..5),
     ) {
         let groups: Vec<_> = groups.into_iter().map(Vec::from_iter).collect();
-        let cluster = Cluster::new(&zones, &Vec::from_iter(groups.iter().map(Vec::as_slice)));
+        let cluster = Cluster::new(&zones, &groups.iter().map(Vec::as_slice).collect::<Vec<_>>());
         cluster.spread(&[]);
         let state = cluster.0.state();
         for group in state.groups.values() {
