@@ -34,14 +34,13 @@ impl Range {
     /// earliest time that they have not passed. Returns `None` unless the `samples` are a majority
     /// of the `nodes`.
     pub(super) fn of_majority(samples: &[Sample], nodes: usize) -> Option<Self> {
-        let sorted = |value: fn(&Sample) -> u64| {
-            let mut values: Vec<_> = samples.iter().map(value).collect();
-            values.sort_unstable();
-            values
-        };
+        let mut earliest: Vec<u64> = samples.iter().map(|sample| sample.clock.earliest).collect();
+        let mut latest: Vec<u64> = samples.iter().map(|sample| sample.clock.latest).collect();
+        earliest.sort_unstable();
+        latest.sort_unstable();
         Some(Self {
-            earliest: *sorted(|it| it.clock.earliest).iter().nth_back(nodes / 2)?,
-            latest: *sorted(|it| it.clock.latest).get(nodes / 2)?,
+            earliest: *earliest.iter().nth_back(nodes / 2)?,
+            latest: *latest.get(nodes / 2)?,
         })
     }
 
@@ -62,8 +61,11 @@ impl Range {
         let ahead = self.earliest.saturating_sub(majority.latest);
         let behind = majority.earliest.saturating_sub(self.latest);
         let error = ahead.max(behind);
+        if error < REPORTED_FROM {
+            return None;
+        }
         let size = i64::try_from(error).unwrap_or(i64::MAX);
-        (error >= REPORTED_FROM).then_some(if ahead > behind { size } else { -size })
+        Some(if ahead > behind { size } else { -size })
     }
 
     /// Returns the smallest range that contains this range and `other`.
@@ -93,9 +95,9 @@ impl Range {
 
 /// Returns whether further samples could change the result only slightly.
 pub(super) fn are_enough(samples: &[Sample], nodes: usize) -> bool {
-    let round_trip = samples.iter().map(|it| it.clock.width()).max();
+    let round_trip = samples.iter().map(|sample| sample.clock.width()).max();
     let tolerance = TOLERANCE.saturating_add(round_trip.unwrap_or(0));
-    Range::of_majority(samples, nodes).is_some_and(|it| it.width() <= tolerance)
+    Range::of_majority(samples, nodes).is_some_and(|range| range.width() <= tolerance)
 }
 
 /// Returns the range to use from now on, or `None` if the `samples` neither support a known range
@@ -105,18 +107,31 @@ pub(super) fn are_enough(samples: &[Sample], nodes: usize) -> bool {
 /// keep the time that they had. A node without a range continues with the time of its peers. Either
 /// is given up if no clock supports it any longer, because a majority must then have been set.
 pub(super) fn correct(current: Option<Range>, samples: &[Sample], nodes: usize) -> Option<Range> {
-    let suggested = || {
-        let earliest = samples.iter().filter_map(|it| it.agreed).min()?;
-        let until = |latest| Range { earliest, latest };
-        let is_supported = until(earliest).is_supported_by(samples);
-        is_supported.then_some(until(u64::MAX))
-    };
-    let known = current.filter(|it| it.is_supported_by(samples));
-    let known = known.or_else(suggested);
-    match Range::of_majority(samples, nodes) {
-        Some(bounds) => Some(known.map_or(bounds, |it| it.within(bounds))),
-        None => known,
+    let known = current
+        .filter(|range| range.is_supported_by(samples))
+        .or_else(|| suggested_by_peers(samples));
+    match (known, Range::of_majority(samples, nodes)) {
+        (Some(known), Some(bounds)) => Some(known.within(bounds)),
+        (None, Some(bounds)) => Some(bounds),
+        (known, None) => known,
     }
+}
+
+/// Returns the range that begins at the earliest time that any node has agreed on before, if a clock
+/// still supports that time. The range has no end.
+fn suggested_by_peers(samples: &[Sample]) -> Option<Range> {
+    let earliest = samples.iter().filter_map(|sample| sample.agreed).min()?;
+    let instant = Range {
+        earliest,
+        latest: earliest,
+    };
+    if !instant.is_supported_by(samples) {
+        return None;
+    }
+    Some(Range {
+        earliest,
+        latest: u64::MAX,
+    })
 }
 
 #[cfg(test)]
@@ -194,7 +209,12 @@ mod tests {
     #[test]
     fn clock_is_wrong_only_if_a_majority_is_on_one_side_of_it() {
         let error = |own, peers: &[u64], nodes| {
-            let samples = Vec::from_iter(peers.iter().copied().chain([own]).map(clock));
+            let samples = peers
+                .iter()
+                .copied()
+                .chain([own])
+                .map(clock)
+                .collect::<Vec<_>>();
             range(own, own).error(&samples, nodes)
         };
         let (ahead, behind) = (NOW + 10 + REPORTED_FROM, NOW - REPORTED_FROM);

@@ -117,7 +117,7 @@ impl ClusterClock {
     /// group](crate::RaftManager::start_stamped_group) has started, or on
     /// [request](Self::synchronize).
     pub fn now(&self) -> Option<SystemTime> {
-        self.read().map(|it| it.time)
+        self.read().map(|reading| reading.time)
     }
 
     /// Returns the current time like [`now`](Self::now), together with its limits.
@@ -160,25 +160,39 @@ impl ClusterClock {
     ///
     /// This method is cancel safe.
     pub async fn synchronize(&self, deadline: Instant) -> bool {
-        let (nodes, began) = ((self.nodes)(), Instant::now());
+        let nodes = (self.nodes)();
+        let began = Instant::now();
         let before = self.own_offset();
         let samples = self.sample_all(&nodes, deadline).await;
         // The machine may have been suspended, or its clock set, while it waited for responses.
         let own = before.spanning(self.own_offset());
         *lock(&self.error) = own.error(&samples, nodes.len());
+
         self.offset.send_if_modified(|offset| {
-            let current = offset.filter(|it| it.is_agreed).map(|it| it.range);
-            let Some(range) = agreement::correct(current, &samples, nodes.len()) else {
+            let previous = *offset;
+            let current = previous
+                .filter(|offset| offset.is_agreed)
+                .map(|offset| offset.range);
+            match agreement::correct(current, &samples, nodes.len()) {
+                Some(range) => {
+                    if range.is_doubtful() && !current.is_some_and(Range::is_doubtful) {
+                        self.warn_of_doubt(&samples, nodes.len());
+                    }
+                    *offset = Some(Offset {
+                        range,
+                        is_agreed: true,
+                    });
+                }
                 // The time keeps running, but no longer proves anything.
-                let own = offset.as_mut();
-                return own.is_some_and(|it| std::mem::take(&mut it.is_agreed));
-            };
-            if range.is_doubtful() && !current.is_some_and(Range::is_doubtful) {
-                self.warn_of_doubt(&samples, nodes.len());
+                None => {
+                    if let Some(offset) = offset {
+                        offset.is_agreed = false;
+                    }
+                }
             }
-            let is_agreed = true;
-            offset.replace(Offset { range, is_agreed }) != *offset
+            *offset != previous
         });
+
         let mut compared = lock(&self.compared);
         *compared = compared.max(Some(began));
         samples.len() > nodes.len() / 2
@@ -195,7 +209,8 @@ impl ClusterClock {
 
     /// Returns the current offset of this node's system clock.
     fn own_offset(&self) -> Range {
-        let (before, wall) = (self.elapsed(), self.reading().wall);
+        let before = self.elapsed();
+        let wall = self.reading().wall;
         Range {
             earliest: wall.saturating_sub(self.elapsed()),
             latest: wall.saturating_sub(before),
@@ -205,28 +220,27 @@ impl ClusterClock {
     pub(crate) fn reading(&self) -> Reading {
         let source = Arc::clone(&lock(&self.source));
         let wall = source().duration_since(SystemTime::UNIX_EPOCH);
-        let offset = self.offset.borrow().filter(|it| it.is_agreed);
+        let offset = self.offset.borrow().filter(|offset| offset.is_agreed);
         Reading {
             wall: micros(wall.unwrap_or_default()),
-            agreed: offset.map(|it| it.range.earliest.saturating_add(self.elapsed())),
+            agreed: offset.map(|offset| offset.range.earliest.saturating_add(self.elapsed())),
         }
     }
 
     /// Passes `spawn` the task that compares the clocks periodically, unless that task already runs.
     pub(crate) fn follow(self: &Arc<Self>, spawn: impl FnOnce(OwnedTask)) {
-        let (clock, timeout) = (Arc::downgrade(self), self.ask_timeout);
+        let clock = Arc::downgrade(self);
+        let timeout = self.ask_timeout;
         let follow = async move {
             let mut retry = RETRY_PAUSE;
             while let Some(clock) = clock.upgrade() {
-                let pause = match clock.synchronize(Instant::now() + timeout).await {
-                    true => {
-                        retry = RETRY_PAUSE;
-                        INTERVAL
-                    }
-                    false => {
-                        retry = INTERVAL.min(2 * retry);
-                        retry / 2
-                    }
+                let has_majority = clock.synchronize(Instant::now() + timeout).await;
+                let pause = if has_majority {
+                    retry = RETRY_PAUSE;
+                    INTERVAL
+                } else {
+                    retry = INTERVAL.min(2 * retry);
+                    retry / 2
                 };
                 drop(clock);
                 sleep(pause).await;
@@ -240,7 +254,10 @@ impl ClusterClock {
     /// that began no earlier than `after`.
     pub(crate) fn read_if_compared(&self, after: Instant) -> Option<ClockReading> {
         let is_recent = *lock(&self.compared) >= Some(after);
-        self.read().filter(|_| is_recent)
+        if !is_recent {
+            return None;
+        }
+        self.read()
     }
 
     /// Compares the clocks for a leader that [has no reading](Self::read_if_compared). If the cluster
@@ -267,10 +284,16 @@ impl ClusterClock {
             }
             timeout_at(deadline, sleep(RETRY_PAUSE)).await.ok()?;
         }
+
         let samples = self.sample_all(&voters, deadline).await;
-        let (range, is_agreed) = (Range::of_majority(&samples, voters.len())?, false);
+        let range = Range::of_majority(&samples, voters.len())?;
         self.offset.send_modify(|offset| {
-            offset.get_or_insert(Offset { range, is_agreed });
+            if offset.is_none() {
+                *offset = Some(Offset {
+                    range,
+                    is_agreed: false,
+                });
+            }
         });
         self.read()
     }
@@ -281,21 +304,26 @@ impl ClusterClock {
 
     /// Reads the clocks of `nodes`, until further responses would make no difference.
     async fn sample_all(&self, nodes: &BTreeSet<u64>, deadline: Instant) -> Vec<Sample> {
-        let asked = nodes.iter().map(|&node| self.sample(node, deadline));
-        let mut asked: FuturesUnordered<_> = asked.collect();
+        let mut asked: FuturesUnordered<_> = nodes
+            .iter()
+            .map(|&node| self.sample(node, deadline))
+            .collect();
         let mut samples = Vec::new();
         while !agreement::are_enough(&samples, nodes.len())
-            && let Some(sample) = asked.next().await
+            && let Some(response) = asked.next().await
         {
-            samples.extend(sample);
+            if let Some(sample) = response {
+                samples.push(sample);
+            }
         }
         samples
     }
 
     /// Logs that the clocks disagree, unless only a slow network or a missing majority is to blame.
     fn warn_of_doubt(&self, samples: &[Sample], nodes: usize) {
-        let range = Range::of_majority(samples, nodes);
-        if let Some(range) = range.filter(|_| !agreement::are_enough(samples, nodes)) {
+        if let Some(range) = Range::of_majority(samples, nodes)
+            && !agreement::are_enough(samples, nodes)
+        {
             tracing::warn!(
                 target: "quicraft::cluster", node = self.transport.node_id().get(),
                 "the nodes' clocks differ by {} s and no majority agrees, so timers may be that \
@@ -311,8 +339,9 @@ impl ClusterClock {
         let reading: Reading = if node == self.transport.node_id().get() {
             self.reading()
         } else {
-            let asked = control::ask(&self.transport, node, method::CLOCK, &(), deadline);
-            asked.await.ok()?
+            control::ask(&self.transport, node, method::CLOCK, &(), deadline)
+                .await
+                .ok()?
         };
         let received = self.elapsed();
         Some(Sample {
@@ -320,7 +349,7 @@ impl ClusterClock {
                 earliest: reading.wall.saturating_sub(received),
                 latest: reading.wall.saturating_sub(sent),
             },
-            agreed: reading.agreed.map(|it| it.saturating_sub(received)),
+            agreed: reading.agreed.map(|agreed| agreed.saturating_sub(received)),
         })
     }
 }

@@ -1,4 +1,7 @@
 //! The result of comparing a group's replicas. This module does no I/O.
+//!
+//! The reason why a member was left out is sent as text. Two of the texts are part of the protocol, and
+//! this module is the one place that interprets them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,10 +12,48 @@ use super::Doubt;
 use crate::GroupName;
 
 /// The start of the reason that a member gives if its digest has failed (PROTOCOL.md, M8).
-pub(super) const DIGEST_FAILED: &str = "its digest failed: ";
+const DIGEST_FAILED: &str = "its digest failed: ";
 
 /// The reason that a member gives if its state cannot be compared at all (PROTOCOL.md, M8).
-pub(super) const NO_DIGEST: &str = "its state machine provides no digest";
+const NO_DIGEST: &str = "its state machine provides no digest";
+
+/// The reason why a member provides no digest. Its message is what peers and operators receive.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SkipReason {
+    #[error("{NO_DIGEST}")]
+    NoDigest,
+    #[error("{DIGEST_FAILED}{0}")]
+    DigestFailed(String),
+    #[error("it is not connected")]
+    NotConnected,
+    #[error(
+        "it uses protocol version {version}, whose digests cannot be compared with those of \
+         version {needed}"
+    )]
+    OutdatedMember { version: u16, needed: u16 },
+    #[error("its digests cannot be compared with those of protocol version {version}")]
+    OutdatedLeader { version: u16 },
+    #[error("it has stopped, because its leader has contradicted it")]
+    Contradicted,
+    #[error("it is still computing an earlier digest")]
+    Busy,
+    #[error("it has not applied the log in time")]
+    NotApplied,
+    #[error("it has not computed its digest in time")]
+    NotComputed,
+    #[error("it has just loaded a snapshot or restarted")]
+    Interrupted,
+    #[error("it took its digest at another entry")]
+    OtherEntry,
+    #[error("it is outvoted, and no other voter can confirm its state")]
+    Unconfirmed,
+    /// The call to the member has failed, with this message.
+    #[error("{0}")]
+    CallFailed(String),
+    /// The member has sent this reason.
+    #[error("{0}")]
+    Reported(String),
+}
 
 /// The digest of one replica's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +64,13 @@ pub struct ReplicaDigest {
     pub release: u64,
     /// The digest.
     pub value: u64,
+}
+
+impl ReplicaDigest {
+    /// Returns whether the two digests can be compared, and are different.
+    fn differs_from(self, other: Self) -> bool {
+        self.release == other.release && self.value != other.value
+    }
 }
 
 /// The digests of a group's replicas at one log index, from
@@ -65,8 +113,7 @@ impl Comparison {
     pub fn differing(&self) -> BTreeSet<u64> {
         let majority = self.majority();
         let mut differing = self.nodes_with(|own| {
-            let mut all = self.digests.values();
-            Some(own) != majority && all.any(|&it| it.release == own.release && it != own)
+            Some(own) != majority && self.digests.values().any(|&other| own.differs_from(other))
         });
         if !self.digests.is_empty() {
             differing.extend(self.failed());
@@ -80,8 +127,8 @@ impl Comparison {
     /// is wrong.
     pub fn outvoted(&self) -> BTreeSet<u64> {
         let majority = self.majority();
-        let mut outvoted = self
-            .nodes_with(|own| majority.is_some_and(|it| it.release == own.release && it != own));
+        let mut outvoted =
+            self.nodes_with(|own| majority.is_some_and(|majority| own.differs_from(majority)));
         if self.votes().count() * 2 > self.voters.len() {
             outvoted.extend(self.failed());
         }
@@ -91,54 +138,67 @@ impl Comparison {
     /// Returns the nodes whose state machines have failed to compute their digest, for example
     /// because a file is damaged. [`Comparison::skipped`] has the errors.
     pub fn failed(&self) -> BTreeSet<u64> {
-        let failed = self
-            .skipped
+        self.skipped
             .iter()
-            .filter(|it| it.1.starts_with(DIGEST_FAILED));
-        failed.map(|(&node, _)| node).collect()
+            .filter(|(_, reason)| reason.starts_with(DIGEST_FAILED))
+            .map(|(&node, _)| node)
+            .collect()
     }
 
     /// Returns whether the replica on `copy` is equal to the one on `source`.
     pub(crate) fn likeness(&self, copy: u64, source: u64) -> Likeness {
-        let why = |node| {
-            Some(format!(
-                "node {node} was left out: {}",
-                self.skipped.get(&node)?
-            ))
-        };
-        if let Some(failed) = [source, copy]
-            .into_iter()
-            .find(|it| self.failed().contains(it))
-        {
-            return Likeness::Different(why(failed).unwrap_or_default());
+        let failed = self.failed();
+        for node in [source, copy] {
+            if failed.contains(&node) {
+                return Likeness::Different(self.explain_skip(node).unwrap_or_default());
+            }
         }
         if self.has_no_digest(source) {
             return Likeness::Equal;
         }
         let (Some(own), Some(theirs)) = (self.digests.get(&copy), self.digests.get(&source)) else {
-            let why = why(copy).or_else(|| why(source));
-            return Likeness::Unknown(why.unwrap_or_else(|| "one of them has left".to_owned()));
+            let reason = self
+                .explain_skip(copy)
+                .or_else(|| self.explain_skip(source))
+                .unwrap_or_else(|| "one of them has left".to_owned());
+            return Likeness::Unknown(reason);
         };
-        // During an upgrade, another replica of the copy's release stands in for the source.
-        let has_twin = || self.digests.iter().any(|it| *it.0 != copy && it.1 == own);
-        match own.release == theirs.release {
-            true if own == theirs => Likeness::Equal,
-            true => Likeness::Different("check that the state machine is deterministic".to_owned()),
-            false if has_twin() => Likeness::Equal,
-            false => Likeness::Unknown("the nodes run different releases".to_owned()),
+
+        if own == theirs {
+            return Likeness::Equal;
         }
+        if own.release == theirs.release {
+            return Likeness::Different("check that the state machine is deterministic".to_owned());
+        }
+        // During an upgrade, another replica of the copy's release stands in for the source.
+        let has_twin = self
+            .digests
+            .iter()
+            .any(|(&node, digest)| node != copy && digest == own);
+        if has_twin {
+            Likeness::Equal
+        } else {
+            Likeness::Unknown("the nodes run different releases".to_owned())
+        }
+    }
+
+    /// Returns the reason why `node` was left out, if it was.
+    fn explain_skip(&self, node: u64) -> Option<String> {
+        let reason = self.skipped.get(&node)?;
+        Some(format!("node {node} was left out: {reason}"))
     }
 
     /// Leaves out the replicas that are already `outvoted`, if they alone make up the majority.
     /// That happens when a group loses its other voters, which does not make these ones right.
     pub(super) fn discount(&mut self, outvoted: &BTreeSet<u64>) {
         let majority = self.majority();
-        let agreeing = &self.nodes_with(|own| Some(own) == majority) & &self.voters;
+        let mut agreeing = self.nodes_with(|own| Some(own) == majority);
+        agreeing.retain(|node| self.voters.contains(node));
         if agreeing.is_subset(outvoted) {
             for node in agreeing {
                 self.digests.remove(&node);
-                let why = "it is outvoted, and no other voter can confirm its state";
-                self.skipped.insert(node, why.to_owned());
+                self.skipped
+                    .insert(node, SkipReason::Unconfirmed.to_string());
             }
         }
     }
@@ -172,12 +232,20 @@ impl Comparison {
             (Doubt::Damaged, None) if fails_everywhere => true,
             (_, None) => self.has_no_digest(node),
         };
-        let members = self.digests.keys().chain(self.skipped.keys());
-        let doubts = members.map(|&node| {
-            let earlier = before.get(&node).filter(|&&doubt| !is_refuted(node, doubt));
-            (node, found(node).max(earlier.copied().unwrap_or_default()))
-        });
-        doubts.filter(|&(_, doubt)| doubt != Doubt::None).collect()
+
+        let mut doubts = BTreeMap::new();
+        for &node in self.digests.keys().chain(self.skipped.keys()) {
+            let mut doubt = found(node);
+            if let Some(&earlier) = before.get(&node)
+                && !is_refuted(node, earlier)
+            {
+                doubt = doubt.max(earlier);
+            }
+            if doubt != Doubt::None {
+                doubts.insert(node, doubt);
+            }
+        }
+        doubts
     }
 
     /// Returns whether some voter has provided a digest.
@@ -187,61 +255,79 @@ impl Comparison {
 
     /// Stops listing the members whose state machines provide no digest as left out.
     pub(crate) fn omit_members_without_digests(&mut self) {
-        self.skipped.retain(|_, why| why != NO_DIGEST);
+        self.skipped.retain(|_, reason| reason != NO_DIGEST);
     }
 
     fn has_no_digest(&self, node: u64) -> bool {
-        self.skipped.get(&node).is_some_and(|why| why == NO_DIGEST)
+        self.skipped
+            .get(&node)
+            .is_some_and(|reason| reason == NO_DIGEST)
     }
 
     fn votes(&self) -> impl Iterator<Item = &ReplicaDigest> {
-        self.voters.iter().filter_map(|it| self.digests.get(it))
+        self.voters
+            .iter()
+            .filter_map(|voter| self.digests.get(voter))
     }
 
     fn majority(&self) -> Option<ReplicaDigest> {
-        let votes = || self.votes();
-        let has_majority = |own: &_| votes().filter(|it| it == own).count() * 2 > self.voters.len();
-        votes().find(has_majority).copied()
+        self.votes().copied().find(|digest| {
+            let equal = self.votes().filter(|&other| other == digest).count();
+            equal * 2 > self.voters.len()
+        })
     }
 
     fn nodes_with(&self, matches: impl Fn(ReplicaDigest) -> bool) -> BTreeSet<u64> {
-        let matching = self.digests.iter().filter(|&(_, &digest)| matches(digest));
-        matching.map(|(&node, _)| node).collect()
+        self.digests
+            .iter()
+            .filter(|&(_, &digest)| matches(digest))
+            .map(|(&node, _)| node)
+            .collect()
     }
 }
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "group {} at index {}: ", self.group, self.index)?;
-        let (differing, outvoted) = (self.differing(), self.outvoted());
-        let mut releases = self.digests.values().map(|it| it.release);
-        let first = releases.next();
+
+        let differing = self.differing();
+        let outvoted = self.outvoted();
+        let releases: BTreeSet<u64> = self.digests.values().map(|digest| digest.release).collect();
         if !outvoted.is_empty() {
-            write!(f, "{}", describe(&outvoted, true))?;
+            f.write_str(&describe_outvoted(&outvoted))?;
         } else if !differing.is_empty() {
-            write!(f, "{}", describe(&differing, false))?;
+            f.write_str(&describe_undecided(&differing))?;
         } else if self.digests.len() < 2 {
             f.write_str("there were no two replicas to compare")?;
-        } else if releases.all(|it| Some(it) == first) {
-            let nodes = Vec::from_iter(self.digests.keys());
+        } else if releases.len() == 1 {
+            let nodes: Vec<_> = self.digests.keys().collect();
             write!(f, "the replicas on nodes {nodes:?} are equal")?;
         } else {
             f.write_str("replicas that run the same release are equal")?;
         }
-        let mut skipped = self.skipped.iter();
-        skipped.try_for_each(|(node, why)| write!(f, "; node {node} was left out: {why}"))
+
+        for (node, reason) in &self.skipped {
+            write!(f, "; node {node} was left out: {reason}")?;
+        }
+        Ok(())
     }
 }
 
-/// Describes a mismatch between the replicas on `nodes` and either a majority or each other.
-pub(super) fn describe(nodes: &BTreeSet<u64>, are_outvoted: bool) -> String {
-    match (&Vec::from_iter(nodes)[..], are_outvoted) {
-        ([node], true) => format!("the replica on node {node} differs from the majority"),
-        (nodes, true) => format!("the replicas on nodes {nodes:?} differ from the majority"),
-        ([node], false) => format!("the digest fails on node {node}, and there is no majority"),
-        (nodes, false) => {
-            format!("the replicas on nodes {nodes:?} differ, and none has a majority")
-        }
+/// Describes a mismatch between the replicas on `nodes` and a majority.
+pub(super) fn describe_outvoted(nodes: &BTreeSet<u64>) -> String {
+    let nodes: Vec<_> = nodes.iter().collect();
+    match nodes.as_slice() {
+        [node] => format!("the replica on node {node} differs from the majority"),
+        _ => format!("the replicas on nodes {nodes:?} differ from the majority"),
+    }
+}
+
+/// Describes a mismatch among the replicas on `nodes` that no majority decides.
+pub(super) fn describe_undecided(nodes: &BTreeSet<u64>) -> String {
+    let nodes: Vec<_> = nodes.iter().collect();
+    match nodes.as_slice() {
+        [node] => format!("the digest fails on node {node}, and there is no majority"),
+        _ => format!("the replicas on nodes {nodes:?} differ, and none has a majority"),
     }
 }
 

@@ -16,7 +16,7 @@ use quicraft_transport::{GroupId, IncarnationError, StoppedIncarnation, Transpor
 use tokio::time::Instant;
 
 use super::Doubt;
-use super::comparison::{Comparison, describe};
+use super::comparison::{Comparison, describe_outvoted, describe_undecided};
 use crate::GroupName;
 use crate::data::health::Reason;
 use crate::data::meta::{Meta, MetaState};
@@ -75,15 +75,21 @@ struct Mismatch {
 impl Mismatch {
     /// Returns the mismatch that consists of `doubts`, unless there are none.
     fn of(name: &GroupName, doubts: BTreeMap<u64, Doubt>) -> Option<Self> {
-        (!doubts.is_empty()).then(|| Self {
+        if doubts.is_empty() {
+            return None;
+        }
+        Some(Self {
             name: name.clone(),
             doubts,
         })
     }
 
     fn nodes_with(&self, wanted: Doubt) -> BTreeSet<u64> {
-        let matching = self.doubts.iter().filter(|&(_, &doubt)| doubt == wanted);
-        matching.map(|(&node, _)| node).collect()
+        self.doubts
+            .iter()
+            .filter(|&(_, &doubt)| doubt == wanted)
+            .map(|(&node, _)| node)
+            .collect()
     }
 
     fn set_gauges(&self, value: u8) {
@@ -97,28 +103,28 @@ impl Mismatch {
     }
 
     fn describe(&self, is_meta: bool) -> String {
-        let outvoted = self.nodes_with(Doubt::Outvoted);
-        let nodes: BTreeSet<_> = self.doubts.keys().copied().collect();
-        match self.doubts.first_key_value().filter(|_| nodes.len() == 1) {
-            Some((node, _)) if is_meta => {
-                format!("node {node} has another cluster state, and must be replaced")
-            }
-            _ if is_meta => {
-                let nodes: Vec<_> = nodes.iter().collect();
-                format!(
+        let nodes: Vec<u64> = self.doubts.keys().copied().collect();
+        if is_meta {
+            return match nodes.as_slice() {
+                [node] => format!("node {node} has another cluster state, and must be replaced"),
+                _ => format!(
                     "nodes {nodes:?} disagree about the cluster state, so replace the wrong ones"
-                )
-            }
-            _ if !outvoted.is_empty() => describe(&outvoted, true),
-            Some((node, Doubt::None | Doubt::Disputed)) => {
-                format!("the replica on node {node} {}", Doubt::Disputed)
-            }
-            None if self.nodes_with(Doubt::Damaged) == nodes => {
-                let nodes: Vec<_> = nodes.iter().collect();
-                format!("the digest fails on nodes {nodes:?}")
-            }
-            _ => describe(&nodes, false),
+                ),
+            };
         }
+
+        let outvoted = self.nodes_with(Doubt::Outvoted);
+        if !outvoted.is_empty() {
+            return describe_outvoted(&outvoted);
+        }
+        if let [node] = nodes.as_slice() {
+            if let Some(Doubt::None | Doubt::Disputed) = self.doubts.get(node) {
+                return format!("the replica on node {node} {}", Doubt::Disputed);
+            }
+        } else if self.doubts.values().all(|&doubt| doubt == Doubt::Damaged) {
+            return format!("the digest fails on nodes {nodes:?}");
+        }
+        describe_undecided(&nodes.into_iter().collect())
     }
 }
 
@@ -140,9 +146,12 @@ pub(crate) fn wrong_replicas(
     directory: &StoppedIncarnation,
 ) -> Result<BTreeSet<u64>, IncarnationError> {
     let text = directory.kept(FILE)?.unwrap_or_default();
-    let replicas = text.lines().filter_map(parse_line);
-    let wrong = replicas.filter(|&(_, doubt)| doubt.is_wrong());
-    Ok(wrong.map(|(id, _)| id.get()).collect())
+    Ok(text
+        .lines()
+        .filter_map(parse_line)
+        .filter(|&(_, doubt)| doubt.is_wrong())
+        .map(|(id, _)| id.get())
+        .collect())
 }
 
 /// Forgets the evidence against the replicas of a stopped node that have been `replaced`.
@@ -153,9 +162,10 @@ pub(crate) fn forget_replicas(
     let Some(text) = directory.kept(FILE)? else {
         return Ok(());
     };
-    let replicas = text.lines().filter_map(parse_line);
-    let kept = replicas.filter(|(id, _)| !replaced.contains(&id.get()));
-    let text: String = kept
+    let text: String = text
+        .lines()
+        .filter_map(parse_line)
+        .filter(|(id, _)| !replaced.contains(&id.get()))
         .filter_map(|(id, doubt)| format_line((&id, &doubt)))
         .collect();
     directory.keep(FILE, &text)
@@ -191,7 +201,7 @@ impl Findings {
     }
 
     fn is_meta(&self, name: &GroupName) -> bool {
-        self.cluster().meta.as_ref() == Some(name)
+        self.cluster().is_meta_group(name)
     }
 
     /// Registers a replica that provides digests. Returns the evidence against it from its last run.
@@ -203,10 +213,13 @@ impl Findings {
             matched: None,
         };
         state.replicas.insert(id, replica);
-        let own = state.own.get(&id).copied();
-        let doubts = own.into_iter().map(|doubt| (self.me(), doubt));
-        state.replace(id, Mismatch::of(name, doubts.collect()));
-        own.unwrap_or_default()
+
+        let Some(&doubt) = state.own.get(&id) else {
+            state.replace(id, None);
+            return Doubt::None;
+        };
+        state.replace(id, Mismatch::of(name, BTreeMap::from([(self.me(), doubt)])));
+        doubt
     }
 
     /// Forgets a replica whose data has been deleted.
@@ -225,12 +238,13 @@ impl Findings {
     pub(crate) fn record(&self, id: GroupId, comparison: &Comparison) -> Doubt {
         let mut doubts = comparison.doubts(&self.doubts_in(id));
         if self.is_meta(&comparison.group) {
-            doubts
-                .values_mut()
-                .for_each(|doubt| *doubt = Doubt::Disputed);
+            for doubt in doubts.values_mut() {
+                *doubt = Doubt::Disputed;
+            }
         }
         let own = doubts.get(&self.me()).copied();
         let mismatch = Mismatch::of(&comparison.group, doubts);
+
         let mut state = lock(&self.state);
         // No later comparison would withdraw a finding about a replica that has been deleted meanwhile.
         let Some(replica) = state.replicas.get_mut(&id) else {
@@ -242,10 +256,12 @@ impl Findings {
             Some(doubt) => state.own.insert(id, doubt),
             None => state.own.remove(&id),
         };
+
         let is_match = comparison.is_match();
         let outcome = if is_match { "equal" } else { "different" };
         metrics::counter!("quicraft_replica_comparisons_total", "outcome" => outcome).increment(1);
-        if state.replace(id, mismatch) && !is_match {
+        let has_changed = state.replace(id, mismatch);
+        if has_changed && !is_match {
             tracing::error!(
                 target: "quicraft::cluster", node = self.me(), group = %comparison.group,
                 "{comparison}; see docs/replicas.md"
@@ -280,43 +296,50 @@ impl Findings {
 
     /// Returns the nodes that are known to be outvoted in a group, and so should not lead it.
     pub(crate) fn outvoted_in(&self, id: GroupId) -> BTreeSet<u64> {
-        let state = lock(&self.state);
-        let mismatch = state.mismatches.get(&id);
-        mismatch.map_or_else(BTreeSet::new, |known| known.nodes_with(Doubt::Outvoted))
+        match lock(&self.state).mismatches.get(&id) {
+            Some(mismatch) => mismatch.nodes_with(Doubt::Outvoted),
+            None => BTreeSet::new(),
+        }
     }
 
     /// Returns the evidence against the replicas of a group, by node.
     pub(crate) fn doubts_in(&self, id: GroupId) -> BTreeMap<u64, Doubt> {
-        let state = lock(&self.state);
-        let mismatch = state.mismatches.get(&id);
-        mismatch.map_or_else(BTreeMap::new, |known| known.doubts.clone())
+        match lock(&self.state).mismatches.get(&id) {
+            Some(mismatch) => mismatch.doubts.clone(),
+            None => BTreeMap::new(),
+        }
     }
 
     /// Returns the evidence against every replica that is in doubt, by group ID and node.
     pub(crate) fn doubts(&self) -> BTreeMap<(u64, u64), Doubt> {
         let state = lock(&self.state);
-        let replicas = state.mismatches.iter().flat_map(|(id, mismatch)| {
-            let doubts = mismatch.doubts.iter();
-            doubts.map(|(&node, &doubt)| ((id.get(), node), doubt))
-        });
-        replicas
-            .filter(|&(_, doubt)| doubt != Doubt::None)
-            .collect()
+        let mut doubts = BTreeMap::new();
+        for (id, mismatch) in &state.mismatches {
+            for (&node, &doubt) in &mismatch.doubts {
+                if doubt != Doubt::None {
+                    doubts.insert((id.get(), node), doubt);
+                }
+            }
+        }
+        doubts
     }
 
     /// Returns the evidence against this node's replicas that are in doubt, by group ID.
     pub(crate) fn own_doubts(&self) -> BTreeMap<u64, Doubt> {
-        let replicas = self.doubts().into_iter();
-        let own = replicas.filter(|&((_, node), _)| node == self.me());
-        own.map(|((id, _), doubt)| (id, doubt)).collect()
+        self.doubts()
+            .into_iter()
+            .filter(|&((_, node), _)| node == self.me())
+            .map(|((id, _), doubt)| (id, doubt))
+            .collect()
     }
 
     /// Withdraws the evidence against the replica on `node`. The replicas are still reported as
     /// different. Call [`Findings::store`] afterwards.
     pub(crate) fn trust(&self, id: GroupId, node: u64) {
         let mut state = lock(&self.state);
-        let mismatch = state.mismatches.get_mut(&id);
-        if let Some(doubt) = mismatch.and_then(|known| known.doubts.get_mut(&node)) {
+        if let Some(mismatch) = state.mismatches.get_mut(&id)
+            && let Some(doubt) = mismatch.doubts.get_mut(&node)
+        {
             *doubt = Doubt::None;
         }
         if node == self.me() {
@@ -327,23 +350,34 @@ impl Findings {
     /// Returns the reason for the health report, if any replicas differ.
     pub(crate) fn reason(&self) -> Option<Reason> {
         let state = lock(&self.state);
-        let is_here =
+        let is_outvoted_here =
             |mismatch: &Mismatch| mismatch.doubts.get(&self.me()) == Some(&Doubt::Outvoted);
-        let mismatches = || state.mismatches.values();
-        let first = mismatches().min_by_key(|it| (!is_here(it), &it.name))?;
+        // Prefer to describe a group in which this node is outvoted.
+        let first = state
+            .mismatches
+            .values()
+            .min_by_key(|mismatch| (!is_outvoted_here(mismatch), &mismatch.name))?;
         let difference = first.describe(self.is_meta(&first.name));
-        let mut groups: Vec<_> = mismatches().map(|it| it.name.clone()).collect();
+        let mut groups: Vec<_> = state
+            .mismatches
+            .values()
+            .map(|mismatch| mismatch.name.clone())
+            .collect();
         groups.sort();
         Some(Reason::ReplicasDiffer {
             groups,
             detail: format!("in {}, {difference}", first.name),
-            is_outvoted: is_here(first),
+            is_outvoted: is_outvoted_here(first),
         })
     }
 
     /// Returns the replicas that provide digests.
     pub(crate) fn replicas(&self) -> Vec<(GroupId, Replica)> {
-        Vec::from_iter(lock(&self.state).replicas.clone())
+        lock(&self.state)
+            .replicas
+            .iter()
+            .map(|(&id, replica)| (id, replica.clone()))
+            .collect()
     }
 
     /// Records that this node has asked for a comparison of a group.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::comparison::{DIGEST_FAILED, NO_DIGEST};
+use super::comparison::SkipReason;
 use super::{Comparison, Doubt, Findings, ReplicaDigest};
 use crate::requests::forward::{MemberError, Origin, encoded, method};
 use crate::{GroupClient, GroupProgress, OperationError};
@@ -41,9 +41,12 @@ pub(crate) enum Step {
     Trust { node: u64 },
 }
 
-/// A member's response to a [`Step`], or the reason why the member cannot take part. Only
-/// [`Step::Collect`] has a value.
-pub(crate) type Response = Result<Option<(u64, ReplicaDigest)>, String>;
+/// A member's value for a [`Step`]. Only [`Step::Collect`] has one: the index of the entry at which
+/// the digest was taken, and the digest.
+type Value = Option<(u64, ReplicaDigest)>;
+
+/// A member's response to a [`Step`], as it is sent. The error is the message of a [`SkipReason`].
+pub(crate) type Response = Result<Value, String>;
 
 /// The local replica's part in comparisons.
 pub(crate) struct Participant {
@@ -88,38 +91,47 @@ impl Participant {
         write_blank: BoxFuture<'_, Result<(), MemberError>>,
         deadline: Instant,
     ) -> Result<Comparison, MemberError> {
-        let busy = |_| MemberError::NotNow("another comparison is running".to_owned());
-        let _turn = timeout_at(deadline, self.leading.lock())
-            .await
-            .map_err(busy)?;
-        let (progress, config) = (progress()?, &self.origin.config);
+        let Ok(_turn) = timeout_at(deadline, self.leading.lock()).await else {
+            return Err(MemberError::NotNow(
+                "another comparison is running".to_owned(),
+            ));
+        };
+        let progress = progress()?;
+        let config = &self.origin.config;
         let soon = |limit| deadline.min(Instant::now() + limit);
         let members: BTreeSet<_> = progress.lag.keys().copied().collect();
-        let (after, mut skipped) = (progress.last_log_index.unwrap_or(0), BTreeMap::new());
+        let after = progress.last_log_index.unwrap_or(0);
+        let mut skipped = BTreeMap::new();
 
         let prepare = Step::Prepare { after };
-        let prepared = self.ask_all(&members, &prepare, soon(config.ask_timeout), &mut skipped);
-        let prepared: BTreeSet<_> = prepared.await.into_keys().collect();
+        let prepared: BTreeSet<_> = self
+            .ask_all(&members, &prepare, soon(config.ask_timeout), &mut skipped)
+            .await
+            .into_keys()
+            .collect();
         if !prepared.is_empty() {
-            let written = timeout_at(soon(config.step_timeout), write_blank).await;
-            written.map_err(|_| MemberError::late())??;
+            timeout_at(soon(config.step_timeout), write_blank)
+                .await
+                .map_err(|_| MemberError::late())??;
         }
+
         let taken = self
             .ask_all(&prepared, &Step::Collect, deadline, &mut skipped)
             .await;
         let index = taken
             .values()
             .flatten()
-            .map(|it| it.0)
+            .map(|&(index, _)| index)
             .min()
             .unwrap_or(after);
         let mut digests = BTreeMap::new();
-        for (node, taken) in taken {
-            match taken.filter(|it| it.0 == index) {
-                Some((_, digest)) => drop(digests.insert(node, digest)),
-                None => {
-                    drop(skipped.insert(node, "it took its digest at another entry".to_owned()))
-                }
+        for (node, value) in taken {
+            if let Some((taken_at, digest)) = value
+                && taken_at == index
+            {
+                digests.insert(node, digest);
+            } else {
+                skipped.insert(node, SkipReason::OtherEntry.to_string());
             }
         }
         let mut comparison = Comparison {
@@ -130,9 +142,11 @@ impl Participant {
             skipped,
         };
         comparison.discount(&self.findings.outvoted_in(self.origin.id));
+
         // A member that misses the result learns it from a later comparison.
-        let (conclude, missed) = (Step::Conclude(comparison.clone()), &mut BTreeMap::new());
-        self.ask_all(&prepared, &conclude, soon(config.ask_timeout), missed)
+        let conclude = Step::Conclude(comparison.clone());
+        let mut missed = BTreeMap::new();
+        self.ask_all(&prepared, &conclude, soon(config.ask_timeout), &mut missed)
             .await;
         Ok(comparison)
     }
@@ -144,11 +158,14 @@ impl Participant {
         node: u64,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        let (step, mut missed) = (Step::Trust { node }, BTreeMap::new());
         let deadline = deadline.min(Instant::now() + self.origin.config.ask_timeout);
-        self.ask_all(members, &step, deadline, &mut missed).await;
-        let why = missed.get(&node).map(|why| format!("node {node}: {why}"));
-        why.map_or(Ok(()), |why| Err(MemberError::NotNow(why)))
+        let mut missed = BTreeMap::new();
+        self.ask_all(members, &Step::Trust { node }, deadline, &mut missed)
+            .await;
+        match missed.get(&node) {
+            Some(reason) => Err(MemberError::NotNow(format!("node {node}: {reason}"))),
+            None => Ok(()),
+        }
     }
 
     /// Sends `step` to `nodes` concurrently. Returns the values, and adds the errors to `skipped`.
@@ -158,41 +175,52 @@ impl Participant {
         step: &Step,
         deadline: Instant,
         skipped: &mut BTreeMap<u64, String>,
-    ) -> BTreeMap<u64, Option<(u64, ReplicaDigest)>> {
-        let responses = join_all(nodes.iter().map(|&node| self.ask(node, step, deadline)));
+    ) -> BTreeMap<u64, Value> {
+        let responses = join_all(nodes.iter().map(|&node| self.ask(node, step, deadline))).await;
         let mut values = BTreeMap::new();
-        for (&node, response) in nodes.iter().zip(responses.await) {
+        for (&node, response) in nodes.iter().zip(responses) {
             match response {
-                Ok(value) => drop(values.insert(node, value)),
-                Err(why) => drop(skipped.insert(node, why)),
+                Ok(value) => {
+                    values.insert(node, value);
+                }
+                Err(reason) => {
+                    skipped.insert(node, reason.to_string());
+                }
             }
         }
         values
     }
 
-    async fn ask(&self, node: u64, step: &Step, deadline: Instant) -> Response {
+    async fn ask(&self, node: u64, step: &Step, deadline: Instant) -> Result<Value, SkipReason> {
         let origin = &self.origin;
         if node == origin.me() {
             return self.serve(step, deadline).await;
         }
-        let peer = origin
-            .handle
-            .peer(NodeId::new(node).map_err(|it| it.to_string())?);
+
+        let id = NodeId::new(node).map_err(|error| SkipReason::CallFailed(error.to_string()))?;
+        let peer = origin.handle.peer(id);
         // Waiting for a node that is down would cost a timeout in every group.
         if !peer.is_linked() {
-            return Err("it is not connected".to_owned());
+            return Err(SkipReason::NotConnected);
         }
-        if let Some(version) = peer.version().filter(|&it| it < SAME_DIGESTS_SINCE) {
-            return Err(format!(
-                "it uses protocol version {version}, whose digests cannot be compared with those \
-                 of version {SAME_DIGESTS_SINCE}"
-            ));
+        if let Some(version) = peer.version()
+            && version < SAME_DIGESTS_SINCE
+        {
+            return Err(SkipReason::OutdatedMember {
+                version,
+                needed: SAME_DIGESTS_SINCE,
+            });
         }
-        let body = encoded(step).map_err(|error| error.in_full())?;
+
+        let body = encoded(step).map_err(|error| SkipReason::CallFailed(error.in_full()))?;
         let request = Request::new(origin.id, method::DIGEST, body);
-        let response = peer.call(CallLane::Call, request, deadline).await;
-        let response = response.map_err(|error| error.to_string())?;
-        RaftCodec::decode(&response).map_err(|error| error.in_full())?
+        let bytes = peer
+            .call(CallLane::Call, request, deadline)
+            .await
+            .map_err(|error| SkipReason::CallFailed(error.to_string()))?;
+        let response: Response =
+            RaftCodec::decode(&bytes).map_err(|error| SkipReason::CallFailed(error.in_full()))?;
+        response.map_err(SkipReason::Reported)
     }
 
     /// Takes one step of a comparison for a leader whose link has the protocol version `version`.
@@ -203,18 +231,18 @@ impl Participant {
         deadline: Instant,
     ) -> Response {
         if version < SAME_DIGESTS_SINCE {
-            return Err(format!(
-                "its digests cannot be compared with those of protocol version {version}"
-            ));
+            return Err(SkipReason::OutdatedLeader { version }.to_string());
         }
-        self.serve(step, deadline).await
+        self.serve(step, deadline)
+            .await
+            .map_err(|reason| reason.to_string())
     }
 
     /// Takes one step of a comparison on this replica.
-    async fn serve(&self, step: &Step, deadline: Instant) -> Response {
-        let digests = self.digests.as_ref().ok_or(NO_DIGEST)?;
+    async fn serve(&self, step: &Step, deadline: Instant) -> Result<Value, SkipReason> {
+        let digests = self.digests.as_ref().ok_or(SkipReason::NoDigest)?;
         if self.origin.is_contradicted() {
-            return Err("it has stopped, because its leader has contradicted it".to_owned());
+            return Err(SkipReason::Contradicted);
         }
         match step {
             Step::Prepare { after } => {
@@ -222,8 +250,10 @@ impl Participant {
                 // This comparison spoils an earlier one, so it must not miss a digest that is failing.
                 let patience = self.origin.config.ask_timeout * 3 / 4;
                 drop(timeout(patience, digests.taken()).await);
-                let is_busy = || "it is still computing an earlier digest".to_owned();
-                digests.request(*after).then_some(None).ok_or_else(is_busy)
+                if !digests.request(*after) {
+                    return Err(SkipReason::Busy);
+                }
+                Ok(None)
             }
             Step::Collect => self.collect(digests, deadline).await.map(Some),
             // The result concerns an earlier replica, which may have been rebuilt since.
@@ -260,18 +290,26 @@ impl Participant {
         &self,
         digests: &Digests,
         deadline: Instant,
-    ) -> Result<(u64, ReplicaDigest), String> {
-        let reached = timeout(self.origin.config.step_timeout, digests.reached()).await;
-        reached.map_err(|_| "it has not applied the log in time")?;
-        let taken = timeout_at(deadline, digests.taken()).await;
-        let taken = taken.map_err(|_| "it has not computed its digest in time")?;
-        let taken = taken.ok_or("it has just loaded a snapshot or restarted")?;
+    ) -> Result<(u64, ReplicaDigest), SkipReason> {
+        timeout(self.origin.config.step_timeout, digests.reached())
+            .await
+            .map_err(|_| SkipReason::NotApplied)?;
+        let taken = timeout_at(deadline, digests.taken())
+            .await
+            .map_err(|_| SkipReason::NotComputed)?
+            .ok_or(SkipReason::Interrupted)?;
         self.findings.add_spent(taken.took);
-        let value = taken
-            .value
-            .map_err(|error| format!("{DIGEST_FAILED}{error}"))?;
-        let (release, value) = (self.origin.handle.release(), value.ok_or(NO_DIGEST)?);
-        Ok((taken.index, ReplicaDigest { release, value }))
+
+        let value = match taken.value {
+            Ok(Some(value)) => value,
+            Ok(None) => return Err(SkipReason::NoDigest),
+            Err(error) => return Err(SkipReason::DigestFailed(error.to_string())),
+        };
+        let digest = ReplicaDigest {
+            release: self.origin.handle.release(),
+            value,
+        };
+        Ok((taken.index, digest))
     }
 
     /// Returns whether this replica is outvoted, or its digest fails.
@@ -290,18 +328,22 @@ pub(crate) async fn request(
 ) -> Result<Comparison, OperationError> {
     // The deadline allows for a large state, so first check that waiting is worthwhile.
     let origin = &group.origin;
-    let progress = group.progress(deadline.min(Instant::now() + origin.config.step_timeout));
-    let leader = progress.await?.leader;
-    let peer = NodeId::new(leader).ok().filter(|_| leader != origin.me());
-    match peer.and_then(|it| origin.handle.peer(it).version()) {
-        Some(version) if version < COMPARES_SINCE => Err(origin.failed(format_args!(
+    let progress_deadline = deadline.min(Instant::now() + origin.config.step_timeout);
+    let leader = group.progress(progress_deadline).await?.leader;
+    if leader != origin.me()
+        && let Ok(peer) = NodeId::new(leader)
+        && let Some(version) = origin.handle.peer(peer).version()
+        && version < COMPARES_SINCE
+    {
+        return Err(origin.failed(format_args!(
             "its leader, node {leader}, uses protocol version {version}, but comparisons need \
              version {COMPARES_SINCE}; upgrade that node"
-        ))),
-        _ => {
-            // Every group is compared eventually, which must not give each one a time series.
-            let compared = group.request(method::COMPARE, &(), deadline, |_| false);
-            Ok(compared.await?.1)
-        }
+        )));
     }
+
+    // Every group is compared eventually, which must not give each one a time series.
+    let (_, comparison) = group
+        .request(method::COMPARE, &(), deadline, |_| false)
+        .await?;
+    Ok(comparison)
 }

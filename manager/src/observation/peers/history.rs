@@ -14,16 +14,26 @@ const STEADY: Duration = Duration::from_secs(10);
 /// How often the time for which a node is avoided can double.
 const STRIKES_MAX: u32 = 6;
 
-/// Whether a node has finished joining, and its zone.
-pub(super) type Place = (bool, Option<Zone>);
+/// The facts about a node whose change makes rebalancing wait.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) has_joined: bool,
+    pub(super) zone: Option<Zone>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The node's place, and the time at which it last changed.
     place: Option<(Place, Instant)>,
-    /// The first and the latest failure since the node last worked steadily.
-    failures: Option<(Instant, Instant)>,
+    failures: Option<Failures>,
     given_up: Option<GivenUp>,
+}
+
+/// The first and the latest failure since the node last worked steadily.
+#[derive(Clone, Copy, Debug)]
+struct Failures {
+    first: Instant,
+    latest: Instant,
 }
 
 /// The moves to one incarnation of a node that have been given up in a row.
@@ -37,18 +47,27 @@ struct GivenUp {
 impl History {
     /// Records the node's place, and returns the time since it last changed.
     pub(super) fn placed_for(&mut self, place: Place, now: Instant) -> Duration {
-        self.place.take_if(|known| known.0 != place);
-        now - self.place.get_or_insert((place, now)).1
+        if let Some((known, since)) = &self.place
+            && *known == place
+        {
+            return now - *since;
+        }
+        self.place = Some((place, now));
+        Duration::ZERO
     }
 
     /// Records whether the node works, and returns whether it has been failing for `limit`.
     pub(super) fn is_lost(&mut self, is_working: bool, limit: Duration, now: Instant) -> bool {
-        match is_working {
-            true => drop(self.failures.take_if(|it| now - it.1 >= STEADY.min(limit))),
-            false => self.failures.get_or_insert((now, now)).1 = now,
+        if !is_working {
+            let first = self.failures.map_or(now, |failures| failures.first);
+            self.failures = Some(Failures { first, latest: now });
+        } else if let Some(failures) = self.failures
+            && now - failures.latest >= STEADY.min(limit)
+        {
+            self.failures = None;
         }
-        let failures = self.failures;
-        failures.is_some_and(|(first, latest)| latest - first >= limit)
+        self.failures
+            .is_some_and(|failures| failures.latest - failures.first >= limit)
     }
 
     /// Records that a move to the incarnation `boot` of the node has been given up.
@@ -67,7 +86,7 @@ impl History {
 
     /// Returns the number of moves to the node that have been given up in a row.
     pub(super) fn strikes(&self) -> u32 {
-        self.given_up.map_or(0, |it| it.count)
+        self.given_up.map_or(0, |given_up| given_up.count)
     }
 
     /// Returns whether the node should receive no replica for now. That lasts for `pause` after a
@@ -78,9 +97,14 @@ impl History {
         pause: Duration,
         now: Instant,
     ) -> bool {
-        self.given_up.take_if(|it| it.boot != boot());
-        let given_up = self.given_up;
-        given_up.is_some_and(|it| now - it.latest < pause * (1 << (it.count - 1)))
+        let Some(given_up) = self.given_up else {
+            return false;
+        };
+        if given_up.boot != boot() {
+            self.given_up = None;
+            return false;
+        }
+        now - given_up.latest < pause * 2_u32.pow(given_up.count - 1)
     }
 }
 
@@ -100,8 +124,8 @@ mod tests {
     #[test]
     fn node_is_lost_from_the_limit_until_it_has_worked_steadily() {
         assert_eq!(lost(|at| at > 14), [0; 0]);
-        assert_eq!(lost(|at| at > 20), Vec::from_iter(15..30));
-        assert_eq!(lost(|at| at % 5 != 0), Vec::from_iter(15..40));
+        assert_eq!(lost(|at| at > 20), (15..30).collect::<Vec<_>>());
+        assert_eq!(lost(|at| at % 5 != 0), (15..40).collect::<Vec<_>>());
         assert_eq!(lost(|at| at % 11 != 0), [0; 0]);
     }
 

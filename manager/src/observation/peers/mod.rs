@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::time::Instant;
 
-use self::history::History;
+use self::history::{History, Place};
 pub(crate) use self::report::{Condition, DOUBTS_SINCE, Disk, Trouble};
 pub(crate) use self::table::{Fitness, Link, Row, Table};
 pub use self::verdict::{GroupVerdict, Voter, VoterState};
@@ -44,11 +44,23 @@ struct State {
     histories: HashMap<u64, History>,
     /// The IDs of the groups that this node has failed to open.
     unopened: BTreeSet<u64>,
-    /// The number of calls that carry out each operation on this node, and their latest progress.
-    operations: BTreeMap<u64, (usize, String)>,
+    /// The operations that this node carries out, by ID.
+    operations: BTreeMap<u64, LocalOperation>,
 }
 
-type Report = (Disk, Arc<Condition>);
+/// The facts that a node has reported about itself.
+struct Report {
+    disk: Disk,
+    condition: Arc<Condition>,
+}
+
+#[derive(Default)]
+struct LocalOperation {
+    /// The number of calls that carry out the operation.
+    calls: usize,
+    /// The latest progress that any of the calls has set.
+    progress: String,
+}
 
 impl Peers {
     pub(crate) fn new(
@@ -82,27 +94,33 @@ impl Peers {
 
     /// Records the report of `node`, which may be this node.
     pub(crate) fn record(&self, node: u64, disk: Disk, condition: Condition) {
-        let report = (Instant::now(), Some((disk, Arc::new(condition))));
-        lock(&self.state).reports.insert(node, report);
+        let now = Instant::now();
+        let report = Report {
+            disk,
+            condition: Arc::new(condition),
+        };
+        lock(&self.state).reports.insert(node, (now, Some(report)));
     }
 
     /// Records that `node` has not responded, although its link may not have timed out yet.
     pub(crate) fn record_silence(&self, node: u64) {
-        let silence = (Instant::now(), None);
-        lock(&self.state).reports.insert(node, silence);
+        let now = Instant::now();
+        lock(&self.state).reports.insert(node, (now, None));
     }
 
     /// Returns whether each connected peer has a link to `node`, as far as it has recently reported that.
     pub(crate) fn links_to(&self, node: u64) -> BTreeMap<u64, bool> {
-        let state = lock(&self.state);
-        let reports = state.reports.iter().filter_map(|(&peer, (at, report))| {
-            let (_, condition) = report
-                .as_ref()
-                .filter(|_| at.elapsed() <= self.config.health_grace)?;
-            Some((peer, !condition.down.contains(&node)))
-        });
-        let mut links: BTreeMap<_, _> = reports.collect();
-        drop(state);
+        let mut links: BTreeMap<u64, bool> = lock(&self.state)
+            .reports
+            .iter()
+            .filter_map(|(&peer, (at, report))| {
+                let report = report.as_ref()?;
+                if at.elapsed() > self.config.health_grace {
+                    return None;
+                }
+                Some((peer, !report.condition.down.contains(&node)))
+            })
+            .collect();
         links.retain(|&peer, _| self.reports_links(peer));
         links
     }
@@ -119,20 +137,23 @@ impl Peers {
 
     /// Records whether this node's latest attempt to open the group `id` has failed.
     pub(crate) fn record_opening(&self, id: u64, has_failed: bool) {
-        let unopened = &mut lock(&self.state).unopened;
-        match has_failed {
-            true => unopened.insert(id),
-            false => unopened.remove(&id),
-        };
+        let mut state = lock(&self.state);
+        if has_failed {
+            state.unopened.insert(id);
+        } else {
+            state.unopened.remove(&id);
+        }
     }
 
     /// Records that a move to `node` has succeeded, or has been given up through its fault.
     pub(crate) fn record_move(&self, node: u64, has_succeeded: bool) {
-        let (boot, mut state) = (self.boot(node), lock(&self.state));
+        let boot = self.boot(node);
+        let mut state = lock(&self.state);
         let history = state.histories.entry(node).or_default();
-        match has_succeeded {
-            true => history.succeed(),
-            false => history.give_up(boot, Instant::now()),
+        if has_succeeded {
+            history.succeed();
+        } else {
+            history.give_up(boot, Instant::now());
         }
     }
 
@@ -144,34 +165,34 @@ impl Peers {
 
     /// Returns the boot ID of the process of `node` that was last connected.
     pub(crate) fn boot(&self, node: u64) -> Option<u128> {
-        match node == self.me() {
-            true => Some(self.transport.boot()),
-            false => self.transport.peer(NodeId::new(node).ok()?).status().boot,
+        if node == self.me() {
+            return Some(self.transport.boot());
         }
+        let peer = NodeId::new(node).ok()?;
+        self.transport.peer(peer).status().boot
     }
 
     /// Reports that this node carries out the operation `id`, until the guard is dropped.
     pub(crate) fn carry_out(&self, id: u64) -> CarryingOut<'_> {
-        lock(&self.state).operations.entry(id).or_default().0 += 1;
+        lock(&self.state).operations.entry(id).or_default().calls += 1;
         CarryingOut { peers: self, id }
     }
 
     /// Sets the progress that this node reports for the operation `id`.
     pub(crate) fn set_progress(&self, id: u64, progress: String) {
         if let Some(operation) = lock(&self.state).operations.get_mut(&id) {
-            operation.1 = progress;
+            operation.progress = progress;
         }
     }
 
     /// Returns the condition that this node reports to its peers.
     pub(crate) fn own_condition(&self) -> Condition {
-        let (cluster, condition) = (
-            self.cluster(),
-            lock(&self.state).condition_of_self(self.me()),
-        );
-        let members = cluster.admitted().map(|it| it.record.node);
-        let down = members
-            .filter(|&it| !reaches(&self.transport, it))
+        let cluster = self.cluster();
+        let condition = lock(&self.state).condition_of_self(self.me());
+        let down = cluster
+            .admitted()
+            .map(|entry| entry.record.node)
+            .filter(|&node| !reaches(&self.transport, node))
             .collect();
         Condition {
             down,
@@ -186,45 +207,65 @@ impl Peers {
         if !self.findings.own_doubts().is_empty() {
             return true;
         }
-        let state = lock(&self.state);
-        let report = state.reports.get(&self.me()).and_then(|it| it.1.as_ref());
-        report.is_some_and(|it| it.0 == Disk::Stalled || !it.1.troubles.is_empty())
+        lock(&self.state)
+            .report_of(self.me())
+            .is_some_and(|report| {
+                report.disk == Disk::Stalled || !report.condition.troubles.is_empty()
+            })
     }
 
     /// Returns the current observations.
     pub(crate) fn table(&self) -> Table {
-        let (cluster, config, now) = (self.cluster(), &self.config, Instant::now());
-        let members = self.transport.roster().members().into_iter();
-        let admitted = cluster.admitted().map(|it| it.record.node);
-        let mut nodes = BTreeSet::from_iter(members.map(NodeId::get).chain(admitted));
+        let cluster = self.cluster();
+        let config = &self.config;
+        let now = Instant::now();
+
+        let mut nodes: BTreeSet<u64> = self
+            .transport
+            .roster()
+            .members()
+            .into_iter()
+            .map(NodeId::get)
+            .collect();
+        nodes.extend(cluster.admitted().map(|entry| entry.record.node));
         nodes.insert(self.me());
         let mut table = Table {
             rows: nodes
                 .iter()
-                .map(|&it| (it, self.row(&cluster, it)))
+                .map(|&node| (node, self.row(&cluster, node)))
                 .collect(),
             doubts: self.findings.doubts(),
             ..Table::default()
         };
+
         let mut state = lock(&self.state);
         state.histories.retain(|node, _| nodes.contains(node));
         state.reports.retain(|node, _| nodes.contains(node));
         for (&node, row) in &mut table.rows {
             match state.reports.get(&node) {
                 Some((at, _)) if now - *at > config.health_grace => {}
-                Some((_, Some(report))) => (row.disk, row.condition) = report.clone(),
+                Some((_, Some(report))) => {
+                    row.disk = report.disk;
+                    row.condition = Arc::clone(&report.condition);
+                }
                 Some((_, None)) => row.link = Link::Down,
                 None => {}
             }
             if node == self.me() {
                 row.condition = Arc::new(state.condition_of_self(node));
             }
+
             let history = state.histories.entry(node).or_default();
-            let has_joined = cluster.standing(node) != Some(NodeStanding::Joining);
-            let place = (has_joined, cluster.zone(node).cloned());
-            table.is_growing |= history.placed_for(place, now) < config.rebalance_delay;
-            let is_lost = |limit| history.is_lost(row.is_working(), limit, now);
-            row.is_lost = config.rebuild_after.is_some_and(is_lost);
+            let place = Place {
+                has_joined: cluster.standing(node) != Some(NodeStanding::Joining),
+                zone: cluster.zone(node).cloned(),
+            };
+            if history.placed_for(place, now) < config.rebalance_delay {
+                table.is_growing = true;
+            }
+            if let Some(limit) = config.rebuild_after {
+                row.is_lost = history.is_lost(row.is_working(), limit, now);
+            }
             row.is_avoided = history.is_avoided(|| self.boot(node), config.change_timeout, now);
         }
         table
@@ -232,14 +273,20 @@ impl Peers {
 
     /// Returns the facts about `node` that do not come from its reports.
     fn row(&self, cluster: &MetaState, node: u64) -> Row {
-        let is_slow = || self.probes.upgrade().is_some_and(|it| it.is_slow(node));
+        let link = if !reaches(&self.transport, node) {
+            Link::Down
+        } else if self
+            .probes
+            .upgrade()
+            .is_some_and(|probes| probes.is_slow(node))
+        {
+            Link::Slow
+        } else {
+            Link::Up
+        };
         let has_left = cluster.standing(node).is_some() && !cluster.stays(node);
         Row {
-            link: match reaches(&self.transport, node) {
-                false => Link::Down,
-                true if is_slow() => Link::Slow,
-                true => Link::Up,
-            },
+            link,
             is_stopping: has_left || cluster.is_vacating(node) || cluster.operations.drains(node),
             ..Row::default()
         }
@@ -247,13 +294,25 @@ impl Peers {
 }
 
 impl State {
+    /// Returns the latest report of `node`, however old, unless the node has since failed to respond.
+    fn report_of(&self, node: u64) -> Option<&Report> {
+        let (_, report) = self.reports.get(&node)?;
+        report.as_ref()
+    }
+
     fn condition_of_self(&self, me: u64) -> Condition {
-        let report = self.reports.get(&me).and_then(|it| it.1.as_ref());
-        let mut condition = report.map_or_else(Condition::default, |it| Condition::clone(&it.1));
-        let unopened = self.unopened.iter().map(|&id| (id, Trouble::Failed));
-        condition.troubles.extend(unopened);
-        let operations = self.operations.iter();
-        condition.operations = operations.map(|(&id, it)| (id, it.1.clone())).collect();
+        let mut condition = match self.report_of(me) {
+            Some(report) => Condition::clone(&report.condition),
+            None => Condition::default(),
+        };
+        for &id in &self.unopened {
+            condition.troubles.insert(id, Trouble::Failed);
+        }
+        condition.operations = self
+            .operations
+            .iter()
+            .map(|(&id, operation)| (id, operation.progress.clone()))
+            .collect();
         condition
     }
 }
@@ -266,11 +325,13 @@ pub(crate) struct CarryingOut<'a> {
 
 impl Drop for CarryingOut<'_> {
     fn drop(&mut self) {
-        lock(&self.peers.state)
-            .operations
-            .retain(|&id, (calls, _)| {
-                *calls -= usize::from(id == self.id);
-                *calls > 0
-            });
+        let mut state = lock(&self.peers.state);
+        let Some(operation) = state.operations.get_mut(&self.id) else {
+            return;
+        };
+        operation.calls -= 1;
+        if operation.calls == 0 {
+            state.operations.remove(&self.id);
+        }
     }
 }

@@ -22,10 +22,12 @@ pub(crate) enum Disk {
 
 impl Disk {
     pub(crate) const fn new(is_stalled: bool, is_low: bool) -> Self {
-        match (is_stalled, is_low) {
-            (true, _) => Self::Stalled,
-            (false, true) => Self::Low,
-            (false, false) => Self::Working,
+        if is_stalled {
+            Self::Stalled
+        } else if is_low {
+            Self::Low
+        } else {
+            Self::Working
         }
     }
 }

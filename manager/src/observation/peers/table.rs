@@ -55,18 +55,16 @@ impl Row {
         self.link != Link::Down && self.disk != Disk::Stalled && !self.condition.is_out
     }
 
-    /// Returns the values that change only when something happens to the node.
-    fn summary(&self) -> impl PartialEq {
-        let flags = [
-            self.is_stopping,
-            self.is_lost,
-            self.is_avoided,
-            self.condition.is_out,
-        ];
-        let Condition {
-            troubles, doubts, ..
-        } = &*self.condition;
-        (self.link, self.disk, flags, troubles, doubts)
+    /// Compares the values that change only when something happens to the node.
+    fn is_like(&self, other: &Self) -> bool {
+        self.link == other.link
+            && self.disk == other.disk
+            && self.is_stopping == other.is_stopping
+            && self.is_lost == other.is_lost
+            && self.is_avoided == other.is_avoided
+            && self.condition.is_out == other.condition.is_out
+            && self.condition.troubles == other.condition.troubles
+            && self.condition.doubts == other.condition.doubts
     }
 }
 
@@ -87,29 +85,38 @@ pub(crate) struct Table {
 impl Table {
     /// Returns whether the verdicts about all nodes and replicas are the same as in `other`.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
-        let [own, theirs] = [self, other].map(|it| it.rows.iter().map(|it| (it.0, it.1.summary())));
-        self.doubts == other.doubts && self.leaderless == other.leaderless && own.eq(theirs)
-    }
-
-    fn holds(&self, node: u64, is_fine: impl Fn(&Row) -> bool) -> bool {
-        self.rows.get(&node).is_none_or(is_fine)
+        self.doubts == other.doubts
+            && self.leaderless == other.leaderless
+            && self.rows.keys().eq(other.rows.keys())
+            && self
+                .rows
+                .values()
+                .zip(other.rows.values())
+                .all(|(own, theirs)| own.is_like(theirs))
     }
 
     /// Returns whether `node` is connected and responds.
     pub(crate) fn is_up(&self, node: u64) -> bool {
-        self.holds(node, |row| row.link != Link::Down)
+        self.rows
+            .get(&node)
+            .is_none_or(|row| row.link != Link::Down)
     }
 
     /// Returns whether another node that responds has no link to `node` either.
     pub(crate) fn is_reported_down(&self, node: u64) -> bool {
-        let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
-        rows.any(|row| row.condition.down.contains(&node))
+        self.rows
+            .values()
+            .any(|row| row.link != Link::Down && row.condition.down.contains(&node))
     }
 
     /// Returns this table with every node counted as up that only this node cannot reach.
     pub(crate) fn seen_by_peers(mut self) -> Self {
-        let nodes = self.rows.keys().copied();
-        let hidden = Vec::from_iter(nodes.filter(|&it| !self.is_reported_down(it)));
+        let hidden: Vec<u64> = self
+            .rows
+            .keys()
+            .copied()
+            .filter(|&node| !self.is_reported_down(node))
+            .collect();
         for node in hidden {
             self.rows.entry(node).or_default().link = Link::Up;
         }
@@ -118,31 +125,38 @@ impl Table {
 
     /// Returns whether either of two nodes reports that it has no link to the other.
     pub(super) fn is_cut(&self, one: u64, other: u64) -> bool {
-        [(one, other), (other, one)]
-            .iter()
-            .any(|(from, to)| match self.links.get(from) {
-                Some(links) => links.get(to) == Some(&None),
-                None => !self.holds(*from, |row| !row.condition.down.contains(to)),
-            })
+        self.reports_no_link(one, other) || self.reports_no_link(other, one)
+    }
+
+    fn reports_no_link(&self, from: u64, to: u64) -> bool {
+        match self.links.get(&from) {
+            Some(links) => links.get(&to).is_some_and(Option::is_none),
+            None => self
+                .rows
+                .get(&from)
+                .is_some_and(|row| row.condition.down.contains(&to)),
+        }
     }
 
     /// See [`Condition::is_out`].
     pub(super) fn is_out(&self, node: u64) -> bool {
-        !self.holds(node, |row| !row.condition.is_out)
+        self.rows.get(&node).is_some_and(|row| row.condition.is_out)
     }
 
     /// Returns whether `node` works, and serves every group that other nodes serve.
     pub(crate) fn is_sound(&self, node: u64) -> bool {
-        self.holds(node, |row| row.is_working() && !row.condition.is_impaired)
+        self.rows
+            .get(&node)
+            .is_none_or(|row| row.is_working() && !row.condition.is_impaired)
     }
 
     /// Returns whether `node` is drained, or is being removed.
     pub(crate) fn is_stopping(&self, node: u64) -> bool {
-        !self.holds(node, |row| !row.is_stopping)
+        self.rows.get(&node).is_some_and(|row| row.is_stopping)
     }
 
     pub(crate) fn is_lost(&self, node: u64) -> bool {
-        !self.holds(node, |row| !row.is_lost)
+        self.rows.get(&node).is_some_and(|row| row.is_lost)
     }
 
     pub(crate) fn disk(&self, node: u64) -> Disk {
@@ -158,7 +172,11 @@ impl Table {
     pub(crate) fn trouble(&self, node: u64, group: u64) -> Option<Trouble> {
         let row = self.rows.get(&node);
         let reported = row.and_then(|row| row.condition.troubles.get(&group).copied());
-        reported.max(self.is_outvoted(node, group).then_some(Trouble::Outvoted))
+        if self.is_outvoted(node, group) {
+            reported.max(Some(Trouble::Outvoted))
+        } else {
+            reported
+        }
     }
 
     /// Returns whether this node's comparisons have outvoted the replica that `node` has of the group with
@@ -170,17 +188,19 @@ impl Table {
     /// Returns the strongest evidence against the replica that `node` has of the group with the ID
     /// `group`, whether this node has found it or `node` has reported it.
     pub(crate) fn doubt(&self, node: u64, group: u64) -> Doubt {
-        let row = self.rows.get(&node);
-        let reported = row.and_then(|row| row.condition.doubts.get(&group));
-        let compared = reported.max(self.doubts.get(&(group, node)));
-        compared
+        let reported = self
+            .rows
+            .get(&node)
+            .and_then(|row| row.condition.doubts.get(&group))
             .copied()
-            .unwrap_or_default()
-            .max(match self.trouble(node, group) {
-                Some(Trouble::Failed) => Doubt::Failed,
-                Some(Trouble::Outvoted) => Doubt::Outvoted,
-                Some(Trouble::Behind | Trouble::Stuck | Trouble::Full) | None => Doubt::None,
-            })
+            .unwrap_or_default();
+        let found = self.doubts.get(&(group, node)).copied().unwrap_or_default();
+        let implied = match self.trouble(node, group) {
+            Some(Trouble::Failed) => Doubt::Failed,
+            Some(Trouble::Outvoted) => Doubt::Outvoted,
+            Some(Trouble::Behind | Trouble::Stuck | Trouble::Full) | None => Doubt::None,
+        };
+        reported.max(found).max(implied)
     }
 
     /// Records the evidence in a comparison of the group with the ID `group`.
@@ -208,7 +228,7 @@ impl Table {
 
     /// Returns whether `node` may be given a replica or a vote.
     pub(crate) fn may_receive(&self, node: u64) -> bool {
-        self.holds(node, |row| {
+        self.rows.get(&node).is_none_or(|row| {
             row.is_working() && row.disk == Disk::Working && !row.is_lost && !row.is_avoided
         })
     }
@@ -216,10 +236,14 @@ impl Table {
     /// Returns the suitability of `node` as the leader of a group. This node's link to `node` does
     /// not count, because only the group's leader needs that link for a transfer.
     pub(crate) fn fitness(&self, node: u64, group: u64) -> Fitness {
+        let is_slow = self
+            .rows
+            .get(&node)
+            .is_some_and(|row| row.link == Link::Slow);
         let pace = match self.trouble(node, group) {
             Some(Trouble::Behind | Trouble::Stuck) => Fitness::Lagging,
-            _ if self.holds(node, |row| row.link != Link::Slow) => Fitness::Fit,
-            _ => Fitness::Impaired,
+            _ if is_slow => Fitness::Impaired,
+            _ => Fitness::Fit,
         };
         pace.max(self.fitness_to_hold(node, group))
     }
@@ -235,16 +259,19 @@ impl Table {
             Disk::Working if self.is_stopping(node) => Fitness::Impaired,
             Disk::Working => Fitness::Fit,
         };
-        of_node.max(match self.trouble(node, group) {
+        let of_replica = match self.trouble(node, group) {
             None | Some(Trouble::Behind | Trouble::Stuck) => Fitness::Fit,
             Some(Trouble::Outvoted | Trouble::Full | Trouble::Failed) => Fitness::Unable,
-        })
+        };
+        of_node.max(of_replica)
     }
 
     /// Returns the stages of copies that the nodes report, each with its node.
     pub(crate) fn copies(&self) -> impl Iterator<Item = (u64, CopyProgress)> {
-        let rows = self.rows.iter().filter(|(_, row)| row.link != Link::Down);
-        rows.flat_map(|(&node, row)| row.condition.copies.iter().map(move |&it| (node, it)))
+        self.rows
+            .iter()
+            .filter(|(_, row)| row.link != Link::Down)
+            .flat_map(|(&node, row)| row.condition.copies.iter().map(move |&copy| (node, copy)))
     }
 
     /// Returns the most advanced stage and its bytes, among the stages of `group` that `counts`
@@ -254,16 +281,19 @@ impl Table {
         group: u64,
         counts: impl Fn(u64, CopyStage) -> bool,
     ) -> Option<(CopyStage, u64)> {
-        let copies = self
-            .copies()
-            .filter(|(node, it)| it.group == group && counts(*node, it.stage));
-        copies.map(|(_, it)| (it.stage, it.bytes)).max()
+        self.copies()
+            .filter(|(node, copy)| copy.group == group && counts(*node, copy.stage))
+            .map(|(_, copy)| (copy.stage, copy.bytes))
+            .max()
     }
 
     /// Returns the progress of an operation, if some node reports that it is carrying it out.
     pub(crate) fn progress_of(&self, operation: u64) -> Option<&str> {
-        let mut rows = self.rows.values().filter(|row| row.link != Link::Down);
-        rows.find_map(|row| row.condition.operations.get(&operation).map(String::as_str))
+        self.rows
+            .values()
+            .filter(|row| row.link != Link::Down)
+            .find_map(|row| row.condition.operations.get(&operation))
+            .map(String::as_str)
     }
 }
 

@@ -71,24 +71,30 @@ pub struct GroupVerdict {
 impl Table {
     /// Judges the group with the ID `group`, which has these `voters` and should have as many.
     pub(crate) fn judge(&self, group: u64, voters: impl IntoIterator<Item = u64>) -> GroupVerdict {
-        let nodes = Vec::from_iter(voters);
-        let voters = nodes.iter().map(|&node| {
-            let state = match self.trouble(node, group) {
-                _ if !self.can_store(node, group) => VoterState::Down,
-                None if !self.is_out(node) => VoterState::Working,
-                None | Some(Trouble::Behind) => VoterState::Behind,
-                Some(_) => VoterState::Storing,
-            };
-            let unlinked = nodes.iter().copied().filter(|&it| self.is_cut(node, it));
-            Voter {
-                unlinked: unlinked.collect(),
-                is_low_on_space: self.disk(node) == Disk::Low,
-                ..Voter::new(node, state)
-            }
+        let nodes: Vec<u64> = voters.into_iter().collect();
+        let voters = nodes.iter().map(|&node| Voter {
+            unlinked: nodes
+                .iter()
+                .copied()
+                .filter(|&other| self.is_cut(node, other))
+                .collect(),
+            is_low_on_space: self.disk(node) == Disk::Low,
+            ..Voter::new(node, self.voter_state(node, group))
         });
         GroupVerdict {
             voters: voters.collect(),
             factor: nodes.len(),
+        }
+    }
+
+    fn voter_state(&self, node: u64, group: u64) -> VoterState {
+        if !self.can_store(node, group) {
+            return VoterState::Down;
+        }
+        match self.trouble(node, group) {
+            None if !self.is_out(node) => VoterState::Working,
+            None | Some(Trouble::Behind) => VoterState::Behind,
+            Some(_) => VoterState::Storing,
         }
     }
 }
@@ -96,18 +102,24 @@ impl Table {
 impl GroupVerdict {
     /// Returns the voters that reach a majority. Only the voters that `counts` accepts take part.
     fn electable(&self, counts: impl Fn(&Voter) -> bool + Copy) -> impl Iterator<Item = &Voter> {
-        let counted = self.voters.iter().filter(move |it| counts(it));
+        let counted = self.voters.iter().filter(move |voter| counts(voter));
         counted.clone().filter(move |leader| {
-            let reached = counted.clone();
-            let reached = reached.filter(|it| !leader.unlinked.contains(&it.node));
-            reached.count() * 2 > self.voters.len()
+            let reached = counted
+                .clone()
+                .filter(|voter| !leader.unlinked.contains(&voter.node))
+                .count();
+            reached * 2 > self.voters.len()
         })
+    }
+
+    /// Returns whether the voters that `counts` accepts could elect one of them.
+    fn can_elect(&self, counts: impl Fn(&Voter) -> bool + Copy) -> bool {
+        self.electable(counts).next().is_some()
     }
 
     /// Returns whether the group could store new entries without the nodes that `is_lost` selects.
     pub fn can_commit_without(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
-        let stores = |it: &Voter| it.state < VoterState::Down && !is_lost(it.node);
-        self.electable(stores).next().is_some()
+        self.can_elect(|voter| voter.state < VoterState::Down && !is_lost(voter.node))
     }
 
     /// Returns whether the group can store new entries, and so can change its members.
@@ -117,8 +129,8 @@ impl GroupVerdict {
 
     /// Returns the voters that could lead the group and respond to its requests.
     pub(crate) fn serving(&self) -> impl Iterator<Item = &Voter> {
-        let leaders = self.electable(|it| it.state < VoterState::Down);
-        leaders.filter(|it| it.state <= VoterState::Behind)
+        self.electable(|voter| voter.state < VoterState::Down)
+            .filter(|voter| voter.state <= VoterState::Behind)
     }
 
     /// Returns whether the group responds to requests. That includes a group that is electing a
@@ -134,15 +146,15 @@ impl GroupVerdict {
 
     /// Returns the voters that are not [working](VoterState::Working).
     pub fn impaired(&self) -> impl Iterator<Item = &Voter> {
-        let voters = self.voters.iter();
-        voters.filter(|it| it.state != VoterState::Working)
+        self.voters
+            .iter()
+            .filter(|voter| voter.state != VoterState::Working)
     }
 
     /// Returns whether the group is certain to be served without the nodes that `is_lost` selects.
     /// Only the voters that are [working](VoterState::Working) count.
     pub(crate) fn is_served_without(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
-        let works = |voter: &Voter| voter.state == VoterState::Working && !is_lost(voter.node);
-        self.electable(works).next().is_some()
+        self.can_elect(|voter| voter.state == VoterState::Working && !is_lost(voter.node))
     }
 
     /// Returns whether the group is certain to be served without the nodes that `is_lost` selects, and
@@ -150,9 +162,7 @@ impl GroupVerdict {
     /// is low on space counts only if the group refuses new data anyway.
     pub fn survives(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
         let is_dependable = self.dependable();
-        self.electable(|voter| is_dependable(voter) && !is_lost(voter.node))
-            .next()
-            .is_some()
+        self.can_elect(|voter| is_dependable(voter) && !is_lost(voter.node))
     }
 
     /// Works like [`survives`](Self::survives), but also does without the voters that may not restart.
@@ -168,16 +178,18 @@ impl GroupVerdict {
     /// Returns a test for the voters that count towards a majority after another voter has failed.
     fn dependable(&self) -> impl Fn(&Voter) -> bool + Copy {
         let has_room = |voter: &Voter| voter.state < VoterState::Down && !voter.is_low_on_space;
-        let needs_room = self.voters.iter().any(|voter| voter.is_low_on_space)
-            && self.electable(has_room).next().is_some();
+        let needs_room =
+            self.voters.iter().any(|voter| voter.is_low_on_space) && self.can_elect(has_room);
         move |voter| voter.state == VoterState::Working && !(needs_room && voter.is_low_on_space)
     }
 
     /// Returns the nodes that the group could not [survive](Self::survives) losing.
     pub fn indispensable(&self) -> impl Iterator<Item = u64> {
-        let voters = self.voters.iter().filter(|it| it.state < VoterState::Down);
-        let nodes = voters.map(|it| it.node);
-        nodes.filter(|&node| !self.survives(&|it| it == node))
+        self.voters
+            .iter()
+            .filter(|voter| voter.state < VoterState::Down)
+            .map(|voter| voter.node)
+            .filter(|&node| !self.survives(&|lost| lost == node))
     }
 
     /// Returns the number of nodes that may fail, whichever they are. If some working voters cannot
@@ -189,10 +201,14 @@ impl GroupVerdict {
             .clone()
             .flat_map(|voter| &voter.unlinked)
             .any(|&node| dependable.clone().any(|voter| voter.node == node));
-        if has_broken_link {
-            usize::from(self.indispensable().next().is_none())
+        if !has_broken_link {
+            let majority = self.voters.len() / 2 + 1;
+            return dependable.count().saturating_sub(majority);
+        }
+        if self.indispensable().next().is_some() {
+            0
         } else {
-            dependable.count().saturating_sub(self.voters.len() / 2 + 1)
+            1
         }
     }
 }

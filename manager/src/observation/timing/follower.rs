@@ -146,7 +146,9 @@ impl Following {
     /// Postpones the next attempt, because an election is running. `has_voted` is set if this node
     /// has just voted in that election.
     pub(crate) fn defer(&mut self, now: Instant, has_voted: bool) {
-        self.votes = self.votes.saturating_add(has_voted.into());
+        if has_voted {
+            self.votes = self.votes.saturating_add(1);
+        }
         self.pause = Some((now, Pause::Election));
     }
 
@@ -158,10 +160,12 @@ impl Following {
             Pause::Election => {
                 let expected = (facts.last_election * 2).min(ELECTION_PAUSE_MAX);
                 let allowed = back_off(facts.timeout.max(expected), ELECTION_BACKOFF, self.votes);
-                allowed + step.max((allowed - facts.timeout) / 4) * facts.rank
+                let stagger = step.max((allowed - facts.timeout) / 4);
+                allowed + stagger * facts.rank
             }
             Pause::Retry(random) => {
                 let pause = back_off(step, 2, self.attempts);
+                // The random part adds up to half of the pause.
                 pause + pause * u32::from(random) / 512
             }
         }
@@ -181,6 +185,7 @@ impl Following {
                 Tenure::Until(_) | Tenure::Confirmed | Tenure::Over => None,
             });
         }
+
         let (began, pause) = *self.pause.get_or_insert((now, Pause::Rank));
         let due = began + self.duration_of(pause, facts);
         if now < due {
@@ -192,9 +197,11 @@ impl Following {
                 return Campaign::Queue(turn);
             }
         }
+
         let retry = Pause::Retry(facts.random);
         self.attempts = self.attempts.saturating_add(1);
-        (self.pause, self.turn) = (Some((now, retry)), None);
+        self.pause = Some((now, retry));
+        self.turn = None;
         Campaign::Start(now + self.duration_of(retry, facts))
     }
 }

@@ -4,7 +4,6 @@
 //! pauses show up as late responses to probes. On a short path, QUIC repairs a loss before the probe
 //! is late, so heavy packet loss counts as well.
 
-use std::mem::replace;
 use std::time::Duration;
 
 use quicraft_transport::LinkStatus;
@@ -83,13 +82,11 @@ impl Traffic {
     /// before it. Any data that was sent between the two may still have been in the path's queue.
     pub(super) fn load_since(self, probe: Self, previous: Self) -> Load {
         let bytes = self.sent.since(probe.sent).bytes + self.received.since(probe.received).bytes;
-        let flows = [
-            self.sent.since(previous.sent),
-            self.received.since(previous.received),
-        ];
+        let has_bulk = self.sent.since(previous.sent).is_bulk()
+            || self.received.since(previous.received).is_bulk();
         if !self.continues(probe) || bytes >= BUSY_BYTES {
             Load::Busy
-        } else if flows.into_iter().any(Flow::is_bulk) {
+        } else if has_bulk {
             Load::Bulk
         } else {
             Load::Light
@@ -110,8 +107,10 @@ impl Traffic {
 /// The record of how punctually one peer has responded.
 #[derive(Clone, Debug)]
 pub(super) struct Lateness {
-    /// The shortest round trip in the current period, and in the previous one.
-    shortest: [Duration; 2],
+    /// The shortest round trip in the current period.
+    shortest: Duration,
+    /// The shortest round trip in the previous period.
+    previous_shortest: Duration,
     /// The number of responses in the current period.
     responses: u32,
     /// The link's counters at the last response.
@@ -126,7 +125,8 @@ pub(super) struct Lateness {
 impl Lateness {
     pub(super) const fn new() -> Self {
         Self {
-            shortest: [Duration::MAX; 2],
+            shortest: Duration::MAX,
+            previous_shortest: Duration::MAX,
             responses: 0,
             traffic: Traffic::NONE,
             delays: 0,
@@ -147,7 +147,7 @@ impl Lateness {
         if load != Load::Busy {
             self.update_usual(round_trip);
         }
-        let usual = self.shortest[0].min(self.shortest[1]).min(round_trip);
+        let usual = self.shortest.min(self.previous_shortest).min(round_trip);
         let is_delayed = round_trip > usual * LATE_FACTOR + LATE_MARGIN;
         self.delays = if is_delayed {
             self.delays.saturating_add(1)
@@ -157,10 +157,16 @@ impl Lateness {
         if load == Load::Busy {
             return;
         }
-        let is_lossy = traffic.is_lossy_since(replace(&mut self.traffic, traffic));
+
+        let is_lossy = traffic.is_lossy_since(self.traffic);
+        self.traffic = traffic;
         let is_excused = load == Load::Bulk && self.delays < BULK_DELAYS_MAX;
-        if is_lossy || is_delayed && !is_excused {
-            let weight = LATE_WEIGHT * if round_trip > very_late { 2 } else { 1 };
+        if is_lossy || (is_delayed && !is_excused) {
+            let weight = if round_trip > very_late {
+                2 * LATE_WEIGHT
+            } else {
+                LATE_WEIGHT
+            };
             self.score = (self.score + weight).min(LATENESS_MAX);
         } else if !is_delayed {
             self.score = self.score.saturating_sub(1);
@@ -171,10 +177,12 @@ impl Lateness {
 
     fn update_usual(&mut self, round_trip: Duration) {
         if self.responses == USUAL_RESPONSES {
-            (self.shortest, self.responses) = ([Duration::MAX, self.shortest[0]], 0);
+            self.previous_shortest = self.shortest;
+            self.shortest = Duration::MAX;
+            self.responses = 0;
         }
         self.responses += 1;
-        self.shortest[0] = self.shortest[0].min(round_trip);
+        self.shortest = self.shortest.min(round_trip);
     }
 
     pub(super) const fn is_slow(&self) -> bool {

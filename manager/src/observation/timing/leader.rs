@@ -19,6 +19,31 @@ pub(crate) struct Follower {
     pub(crate) caught_up: bool,
 }
 
+impl Follower {
+    /// Returns the time since the follower last responded. The election, which was `led_for` ago,
+    /// counts as a response from every follower.
+    fn silence(&self, led_for: Duration) -> Duration {
+        self.since_acked.unwrap_or(led_for)
+    }
+
+    fn responds(&self, led_for: Duration) -> bool {
+        self.silence(led_for) < self.view.timeout
+    }
+
+    /// Returns whether the follower needs no heartbeat. The group's last activity was `idle_for` ago.
+    fn is_settled(&self, led_for: Duration, idle_for: Duration) -> bool {
+        // The follower's return is reported as activity.
+        if !self.view.is_present() {
+            return !self.responds(led_for);
+        }
+        // A follower with fixed timing would start an election.
+        if self.view.role.is_none() {
+            return false;
+        }
+        self.caught_up && self.since_acked.is_some_and(|since| since < idle_for)
+    }
+}
+
 /// The state of a group on its leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Replication<A> {
@@ -42,19 +67,26 @@ impl<A> Replication<A> {
         let follows = |node| {
             self.followers
                 .iter()
-                .any(|it| it.node == node && counts(it))
+                .any(|follower| follower.node == node && counts(follower))
         };
         is_quorum(&self.voters, |node| node == self.me || follows(node))
     }
 
     /// Returns how long a quorum may take to respond. A slow minority does not lengthen this time.
     fn timeout(&self) -> Duration {
-        let timeouts = self.followers.iter().map(|it| it.view.timeout);
-        let suffices = |&timeout: &Duration| {
-            self.is_quorum(|it| it.view.is_present() && it.view.timeout <= timeout)
-        };
-        let network = timeouts.clone().filter(suffices).min();
-        network.or_else(|| timeouts.max()).unwrap_or_default() + self.last_election
+        let timeouts = self.followers.iter().map(|follower| follower.view.timeout);
+        let shortest_with_quorum = timeouts
+            .clone()
+            .filter(|&timeout| {
+                self.is_quorum(|follower| {
+                    follower.view.is_present() && follower.view.timeout <= timeout
+                })
+            })
+            .min();
+        let network = shortest_with_quorum
+            .or_else(|| timeouts.max())
+            .unwrap_or_default();
+        network + self.last_election
     }
 }
 
@@ -107,43 +139,45 @@ impl<A: Clone + PartialEq> Leading<A> {
 
     /// Decides what to do at `now`.
     pub(crate) fn step(&mut self, now: Instant, group: &Replication<A>) -> Plan {
-        let changed = match &self.activity {
-            Some((activity, since)) if *activity == group.activity => *since,
-            _ => self.activity.insert((group.activity.clone(), now)).1,
-        };
-        // The election counts as a response from every follower.
-        let silence = |it: &Follower| it.since_acked.unwrap_or(now - self.elected);
-        let responds = |it: &Follower| silence(it) < it.view.timeout;
-        let is_settled = |it: &Follower| match it.view.role {
-            // The follower's return is reported as activity.
-            _ if !it.view.is_present() => !responds(it),
-            // A follower with fixed timing would start an election.
-            None => false,
-            Some(_) => it.caught_up && it.since_acked.is_some_and(|since| since < now - changed),
-        };
+        let led_for = now - self.elected;
+        let idle_for = now - self.record_activity(&group.activity, now);
         let sleeps = group.all_applied
             && group.transferring_for.is_none()
-            && group.followers.iter().all(is_settled);
-        let is_fixed = |it: &Follower| it.view.role.is_none() && responds(it);
-        let interval = match group.followers.iter().any(is_fixed) {
-            true => self.fixed_interval,
-            false => HEARTBEAT_INTERVAL,
+            && group
+                .followers
+                .iter()
+                .all(|follower| follower.is_settled(led_for, idle_for));
+
+        let has_fixed_follower = group
+            .followers
+            .iter()
+            .any(|follower| follower.view.role.is_none() && follower.responds(led_for));
+        let interval = if has_fixed_follower {
+            self.fixed_interval
+        } else {
+            HEARTBEAT_INTERVAL
         };
-        let has_quorum = group.is_quorum(|it| it.view.is_present() || responds(it));
+        let has_quorum =
+            group.is_quorum(|follower| follower.view.is_present() || follower.responds(led_for));
         let timeout = group.timeout();
-        let is_heard = group.is_quorum(|it| silence(it) < interval + timeout);
+        let is_heard = group.is_quorum(|follower| follower.silence(led_for) < interval + timeout);
 
         // The responses to a heartbeat may let the group sleep, so check them soon.
         let pause = interval.min(WAKING_TICK);
         // A second request makes openraft skip the heartbeat, or makes the heartbeat outdated.
-        let needs_another = |it: &Follower| !is_settled(it) && silence(it) < 2 * WAKING_TICK;
+        let needs_another = |follower: &Follower| {
+            !follower.is_settled(led_for, idle_for) && follower.silence(led_for) < 2 * WAKING_TICK
+        };
         let repeats = is_heard && group.followers.iter().any(needs_another);
         let due = match (self.waking, self.last_heartbeat) {
-            (Some(first), last) if last < Some(first) => first,
+            (Some(first), None) => first,
+            (Some(first), Some(last)) if last < first => first,
             (Some(first), Some(last)) if repeats && last < first + WAKING_TIME => last + pause,
-            (_, last) => last.map_or(now, |last| last + interval),
+            (_, Some(last)) => last + interval,
+            (None, None) => now,
         };
         let heartbeat = !sleeps && due <= now;
+
         if sleeps {
             self.waking = None;
         }
@@ -155,13 +189,32 @@ impl<A: Clone + PartialEq> Leading<A> {
         if heartbeat {
             self.last_heartbeat = Some(now);
         }
+
+        let next = if sleeps {
+            None
+        } else if heartbeat {
+            Some(now + pause)
+        } else {
+            Some(due)
+        };
         // openraft never takes a transfer back, so a leader whose transfer has failed is useless.
         let transfer_failed = group.transferring_for.is_some_and(|time| time >= timeout);
         Plan {
             heartbeat,
             serves: has_quorum && !transfer_failed && self.stalled <= STALL_MAX + timeout,
-            next: (!sleeps).then(|| if heartbeat { now + pause } else { due }),
+            next,
         }
+    }
+
+    /// Records the group's current `activity`, and returns the time at which it was first seen.
+    fn record_activity(&mut self, activity: &A, now: Instant) -> Instant {
+        if let Some((known, since)) = &self.activity
+            && known == activity
+        {
+            return *since;
+        }
+        self.activity = Some((activity.clone(), now));
+        now
     }
 }
 

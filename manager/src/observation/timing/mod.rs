@@ -78,14 +78,19 @@ pub(crate) fn slowest_of_quorum(
     me: u64,
     peers: &BTreeMap<u64, PeerView>,
 ) -> Option<PeerView> {
-    let completes_quorum = |slowest: &&PeerView| {
-        let is_as_fast = |it: &PeerView| it.round_trip <= slowest.round_trip;
-        is_quorum(voters, |it| {
-            it == me || peers.get(&it).is_some_and(is_as_fast)
+    let completes_quorum = |slowest: &PeerView| {
+        is_quorum(voters, |node| {
+            node == me
+                || peers
+                    .get(&node)
+                    .is_some_and(|peer| peer.round_trip <= slowest.round_trip)
         })
     };
-    let sufficient = peers.values().filter(completes_quorum);
-    sufficient.min_by_key(|it| it.round_trip).copied()
+    peers
+        .values()
+        .copied()
+        .filter(completes_quorum)
+        .min_by_key(|peer| peer.round_trip)
 }
 
 /// Returns `config` with openraft's timers switched off.

@@ -1,9 +1,8 @@
 //! Probes the nodes that share a group with this node, and responds to their probes.
 
 use std::collections::BTreeMap;
-use std::mem::replace;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,6 +49,12 @@ pub(crate) struct Probes {
 /// The liveness and roles of one peer. The peer is probed until this value is dropped.
 pub(crate) struct PeerProbe(Mutex<Probed>);
 
+impl PeerProbe {
+    fn state(&self) -> MutexGuard<'_, Probed> {
+        lock(&self.0)
+    }
+}
+
 struct Probed {
     detector: Detector,
     lateness: Lateness,
@@ -86,17 +91,20 @@ impl Probes {
 
     /// Returns the longest failure timeout of any peer.
     pub(crate) fn longest_timeout(&self) -> Duration {
-        let peers = lock(&self.peers);
-        let probes = peers.values().filter_map(Weak::upgrade);
-        let timeouts = probes.map(|probe| lock(&probe.0).detector.timeout());
-        timeouts.fold(self.timeout_min, Duration::max)
+        lock(&self.peers)
+            .values()
+            .filter_map(Weak::upgrade)
+            .map(|probe| probe.state().detector.timeout())
+            .fold(self.timeout_min, Duration::max)
     }
 
     /// Returns the nodes that are being probed.
     pub(crate) fn peers(&self) -> Vec<u64> {
-        let peers = lock(&self.peers);
-        let probed = peers.iter().filter(|(_, probe)| probe.strong_count() > 0);
-        probed.map(|(&node, _)| node).collect()
+        lock(&self.peers)
+            .iter()
+            .filter(|(_, probe)| probe.strong_count() > 0)
+            .map(|(&node, _)| node)
+            .collect()
     }
 
     /// Adds a group, whose `signals` are then notified of changes in its peers.
@@ -107,15 +115,16 @@ impl Probes {
     /// Reports this node's role in a group to its peers, or its absence after the group has stopped.
     /// Does nothing if the group has been opened again with other `signals`.
     pub(crate) fn announce(&self, group: GroupId, signals: &Arc<Signals>, role: Role) {
-        let (mut groups, group) = (lock(&self.groups), group.get());
-        if groups
-            .get(&group)
-            .is_some_and(|it| Arc::ptr_eq(it, signals))
-        {
-            lock(&self.roles).set(group, role);
-            if role == Role::Absent {
-                groups.remove(&group);
-            }
+        let mut groups = lock(&self.groups);
+        let is_current = groups
+            .get(&group.get())
+            .is_some_and(|known| Arc::ptr_eq(known, signals));
+        if !is_current {
+            return;
+        }
+        lock(&self.roles).set(group.get(), role);
+        if role == Role::Absent {
+            groups.remove(&group.get());
         }
     }
 
@@ -129,9 +138,9 @@ impl Probes {
         peers.retain(|_, probe| probe.strong_count() > 0);
         peers.insert(node.get(), Arc::downgrade(&probe));
         let probing = Arc::clone(self).probe(self.transport.peer(node), Arc::downgrade(&probe));
-        self.transport
-            .task_owner()
-            .spawn(async move { _ = probing.await });
+        self.transport.task_owner().spawn(async move {
+            probing.await;
+        });
         probe
     }
 
@@ -139,7 +148,7 @@ impl Probes {
     /// as alive.
     pub(crate) fn view(&self, node: u64, group: GroupId) -> PeerView {
         match self.peer(node) {
-            Some(probe) => lock(&probe.0).view(group),
+            Some(probe) => probe.state().view(group),
             None => self.unprobed().view(group),
         }
     }
@@ -147,19 +156,21 @@ impl Probes {
     /// Returns whether `node` is slow, while a majority of this node and its peers is punctual. If
     /// most peers are late, the cause is this node or the whole network.
     pub(crate) fn is_slow(&self, node: u64) -> bool {
-        self.peer(node).is_some_and(|probe| lock(&probe.0).is_slow)
+        self.peer(node).is_some_and(|probe| probe.state().is_slow)
     }
 
     fn is_majority_punctual(&self) -> bool {
-        let is_punctual = |it: &Probed| it.detector.is_alive() && it.lateness.is_punctual();
+        // This node counts as punctual.
+        let mut all = 1;
+        let mut punctual = 1;
         let peers = lock(&self.peers);
-        let probes = peers.values().filter_map(Weak::upgrade);
-        let (all, punctual) = probes.fold((1, 1), |(all, punctual), probe| {
-            (
-                all + 1,
-                punctual + usize::from(is_punctual(&lock(&probe.0))),
-            )
-        });
+        for probe in peers.values().filter_map(Weak::upgrade) {
+            let probed = probe.state();
+            all += 1;
+            if probed.detector.is_alive() && probed.lateness.is_punctual() {
+                punctual += 1;
+            }
+        }
         punctual > all / 2
     }
 
@@ -167,9 +178,12 @@ impl Probes {
     /// `group`.
     pub(crate) fn since_confirmed(&self, node: u64, group: GroupId) -> Option<Duration> {
         let probe = self.peer(node)?;
-        let probed = lock(&probe.0);
+        let probed = probe.state();
         let view = probed.view(group);
-        (view.is_present() && view.role.is_some()).then(|| probed.detector.silence())
+        if !view.is_present() || view.role.is_none() {
+            return None;
+        }
+        Some(probed.detector.silence())
     }
 
     /// Returns the time from which all groups of this node count their ticks.
@@ -219,9 +233,10 @@ impl Probes {
             Affected::Only(Vec::new())
         };
         let mut previous = Traffic::of(&peer.status());
-        while let Some(cursor) = probe.upgrade().map(|probe| lock(&probe.0).cursor()) {
+        while let Some(cursor) = probe.upgrade().map(|probe| probe.state().cursor()) {
             let before = Traffic::of(&peer.status());
-            let (sent, mut asking) = (Instant::now(), pin!(ask(&peer, cursor)));
+            let sent = Instant::now();
+            let mut asking = pin!(ask(&peer, cursor));
             let response = loop {
                 tokio::select! {
                     biased;
@@ -230,12 +245,14 @@ impl Probes {
                 }
             };
             if let Ok(changes) = response {
-                let (round_trip, after) = (sent.elapsed(), Traffic::of(&peer.status()));
+                let round_trip = sent.elapsed();
+                let after = Traffic::of(&peer.status());
                 let load = after.load_since(before, previous);
-                self.update(&peer, &probe, |it| {
-                    it.lateness
+                self.update(&peer, &probe, |probed| {
+                    probed
+                        .lateness
                         .responded(round_trip, load, after, self.timeout_min);
-                    it.responded(round_trip, changes)
+                    probed.responded(round_trip, changes)
                 })?;
             }
             previous = before;
@@ -255,17 +272,19 @@ impl Probes {
     ) -> Option<()> {
         let probe = probe.upgrade()?;
         // The check of the majority locks every probe, so it must run while this one is unlocked.
-        let is_late = lock(&probe.0).lateness.is_slow();
+        let is_late = probe.state().lateness.is_slow();
         let slow = is_late && self.is_majority_punctual();
-        let mut probed = lock(&probe.0);
-        let before = (
-            probed.detector.is_alive(),
-            replace(&mut probed.is_slow, slow),
-        );
+
+        let mut probed = probe.state();
+        let was_alive = probed.detector.is_alive();
+        let was_slow = probed.is_slow;
+        probed.is_slow = slow;
         let mut affected = change(&mut probed);
-        let (alive, timeout) = (probed.detector.is_alive(), probed.detector.timeout());
+        let alive = probed.detector.is_alive();
+        let timeout = probed.detector.timeout();
         drop(probed);
-        if (alive, slow) != before {
+
+        if alive != was_alive || slow != was_slow {
             affected = Affected::All;
             tracing::debug!(
                 target: "quicraft::timing",
@@ -273,12 +292,18 @@ impl Probes {
                 "the condition of a peer has changed"
             );
         }
+
         let groups = lock(&self.groups);
         match affected {
-            Affected::All => groups.values().for_each(|it| it.record_peer_change()),
+            Affected::All => {
+                for signals in groups.values() {
+                    signals.record_peer_change();
+                }
+            }
             Affected::Only(changed) => {
-                let changed = changed.iter().filter_map(|group| groups.get(group));
-                changed.for_each(|it| it.record_peer_change());
+                for signals in changed.iter().filter_map(|group| groups.get(group)) {
+                    signals.record_peer_change();
+                }
             }
         }
         Some(())
@@ -287,8 +312,10 @@ impl Probes {
 
 impl Probed {
     fn cursor(&self) -> Cursor {
-        let roles = self.roles.as_ref();
-        roles.map(PeerRoles::cursor).unwrap_or_default()
+        self.roles
+            .as_ref()
+            .map(PeerRoles::cursor)
+            .unwrap_or_default()
     }
 
     fn view(&self, group: GroupId) -> PeerView {
@@ -311,9 +338,10 @@ impl Probed {
                 Vec::new()
             }
         };
-        match has_switched {
-            true => Affected::All,
-            false => Affected::Only(changed),
+        if has_switched {
+            Affected::All
+        } else {
+            Affected::Only(changed)
         }
     }
 }
@@ -323,7 +351,11 @@ struct NoResponse;
 
 /// Sends one probe. Returns `None` if the peer is alive but uses fixed timing.
 async fn ask(peer: &Peer, cursor: Cursor) -> Result<Option<Changes>, NoResponse> {
-    if peer.is_linked() && peer.version().is_some_and(|it| it < FIRST_VERSION) {
+    if peer.is_linked()
+        && peer
+            .version()
+            .is_some_and(|version| version < FIRST_VERSION)
+    {
         return Ok(None);
     }
     let request = Request::new(PROBES, PROBE, encoded(&cursor).map_err(|_| NoResponse)?);

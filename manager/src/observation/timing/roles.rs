@@ -68,12 +68,19 @@ impl OwnRoles {
     /// Records this node's role in `group`. This counts as a change even if the role is the same.
     pub(super) fn set(&mut self, group: u64, role: Role) {
         self.last.change += 1;
-        let replaced = self.latest.insert(group, self.last.change);
-        let replaced = replaced.and_then(|change| self.changes.remove(&change));
+        if let Some(previous) = self.latest.insert(group, self.last.change)
+            && let Some((_, previous_role)) = self.changes.remove(&previous)
+            && previous_role == Role::Absent
+        {
+            self.closed -= 1;
+        }
         self.changes.insert(self.last.change, (group, role));
-        self.closed += usize::from(role == Role::Absent);
-        self.closed -= usize::from(matches!(replaced, Some((_, Role::Absent))));
-        if self.closed > self.latest.len() - self.closed + CLOSED_GROUPS_MAX {
+        if role == Role::Absent {
+            self.closed += 1;
+        }
+
+        let running = self.latest.len() - self.closed;
+        if self.closed > running + CLOSED_GROUPS_MAX {
             self.forget_closed();
         }
     }
@@ -98,8 +105,11 @@ impl OwnRoles {
         let is_current = known.edition == self.last.edition;
         let after = if is_current { known.change } else { 0 };
         let mut later = self.changes.range(after.saturating_add(1)..);
-        let roles = later.by_ref().take(ROLES_PER_RESPONSE_MAX);
-        let roles = roles.map(|(_, role)| *role).collect();
+        let roles = later
+            .by_ref()
+            .take(ROLES_PER_RESPONSE_MAX)
+            .map(|(_, role)| *role)
+            .collect();
         let next = later.next().map(|(change, _)| *change);
         Changes {
             cursor: Cursor {
@@ -128,7 +138,9 @@ impl PeerRoles {
     }
 
     pub(super) fn get(&self, group: u64) -> Role {
-        self.roles.get(&group).map_or(Role::Absent, |known| known.1)
+        self.roles
+            .get(&group)
+            .map_or(Role::Absent, |&(_, role)| role)
     }
 
     /// Applies the response to a probe, and returns the groups that it affects.
@@ -137,8 +149,11 @@ impl PeerRoles {
     /// not seem to vanish while a long list arrives in parts.
     pub(super) fn apply(&mut self, changes: Changes) -> Vec<u64> {
         let edition = changes.cursor.edition;
-        self.has_outdated |= edition != self.cursor.edition;
+        if edition != self.cursor.edition {
+            self.has_outdated = true;
+        }
         self.cursor = changes.cursor;
+
         let mut changed = Vec::with_capacity(changes.roles.len());
         for (group, role) in changes.roles {
             changed.push(group);
@@ -147,10 +162,15 @@ impl PeerRoles {
                 self.roles.insert(group, (edition, role));
             }
         }
-        if changes.complete && std::mem::take(&mut self.has_outdated) {
+
+        if changes.complete && self.has_outdated {
+            self.has_outdated = false;
             self.roles.retain(|&group, (listed_in, _)| {
-                changed.extend((*listed_in != edition).then_some(group));
-                *listed_in == edition
+                let is_current = *listed_in == edition;
+                if !is_current {
+                    changed.push(group);
+                }
+                is_current
             });
         }
         changed

@@ -225,9 +225,10 @@ impl Node {
         log: &Log,
         now: Instant,
     ) -> Option<(usize, Body)> {
-        let has_leader = match self.leads() {
-            true => matches!(self.role, Role::Leader { .. }),
-            false => self.tenure().holds_at(now),
+        let has_leader = if self.leads() {
+            matches!(self.role, Role::Leader { .. })
+        } else {
+            self.tenure().holds_at(now)
         };
         if term <= self.vote.term {
             return Some((from, Body::Refused(self.vote)));
@@ -252,9 +253,10 @@ impl Node {
 
     /// Decides again if the vote has changed, or if anything happened on a sleeping leader.
     fn decide_if_needed(&mut self, now: Instant) -> Outbox {
-        match self.decided != Some(self.vote) || self.leads() && self.timer.is_none() {
-            true => self.decide(now),
-            false => Outbox::new(),
+        if self.decided != Some(self.vote) || self.leads() && self.timer.is_none() {
+            self.decide(now)
+        } else {
+            Outbox::new()
         }
     }
 
@@ -264,9 +266,10 @@ impl Node {
         if is_new {
             self.leading = None;
         }
-        let (role, outbox) = match self.leads() {
-            true => self.lead(now),
-            false => self.follow(now, is_new),
+        let (role, outbox) = if self.leads() {
+            self.lead(now)
+        } else {
+            self.follow(now, is_new)
         };
         if std::mem::replace(&mut self.role, role) != role {
             self.roles.set(GROUP, role);
@@ -288,7 +291,7 @@ impl Node {
             transferring_for: None,
             last_election: Duration::ZERO,
             me: self.me as u64,
-            voters: vec![BTreeSet::from_iter(0..NODES as u64)],
+            voters: vec![(0..NODES as u64).collect::<BTreeSet<_>>()],
             followers: followers.collect(),
         };
         let was_asleep = self.leading.is_some() && self.timer.is_none();
@@ -300,9 +303,10 @@ impl Node {
         }
         let (plan, vote) = (leading.step(now, &group), self.hashed_vote());
         (self.timer, self.following) = (plan.next, Following::default());
-        let role = match plan.serves {
-            true => Role::Leader { vote },
-            false => Role::Resigned { vote },
+        let role = if plan.serves {
+            Role::Leader { vote }
+        } else {
+            Role::Resigned { vote }
         };
         let heartbeats = plan.heartbeat.then(|| self.appends(now));
         (role, heartbeats.unwrap_or_default())

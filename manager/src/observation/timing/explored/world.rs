@@ -182,9 +182,10 @@ impl World {
                 && node.log == leader.log
                 && node.commit == node.log.len()
         };
-        match running().all(is_current) {
-            true => Ok(()),
-            false => Err("a follower is out of date"),
+        if running().all(is_current) {
+            Ok(())
+        } else {
+            Err("a follower is out of date")
         }
     }
 
