@@ -43,20 +43,31 @@ struct Slot {
     id: GroupId,
     /// `None` while the group is starting.
     hosted: Option<Hosted>,
-    /// Set while the group is resting, to whether this node leads it.
-    resting: Option<bool>,
+    /// This node's role in the group while the group is resting.
+    resting: Option<RestingAs>,
     has_rested: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RestingAs {
+    Leader,
+    Follower,
 }
 
 impl Groups {
     /// Makes a resting group active.
-    fn wake(&mut self, name: &GroupName) -> Option<()> {
-        let slot = self.by_name.get_mut(name)?;
-        let ((group, _), leads) = (slot.hosted.as_ref()?, slot.resting.take()?);
-        self.counts.resting -= 1;
-        self.counts.resting_led -= usize::from(leads);
-        self.active.insert(name.clone(), Arc::clone(group));
-        Some(())
+    fn wake(&mut self, name: &GroupName) {
+        if let Some(slot) = self.by_name.get_mut(name)
+            && let Some((group, _)) = &slot.hosted
+            && let Some(role) = slot.resting
+        {
+            slot.resting = None;
+            self.counts.resting -= 1;
+            if role == RestingAs::Leader {
+                self.counts.resting_led -= 1;
+            }
+            self.active.insert(name.clone(), Arc::clone(group));
+        }
     }
 }
 
@@ -67,7 +78,8 @@ impl GroupTable {
         name: &GroupName,
         id: GroupId,
     ) -> Result<Reservation<'_>, StartGroupError> {
-        let (mut groups, group) = (self.groups(), name.clone());
+        let mut groups = self.groups();
+        let group = name.clone();
         if groups.stopping {
             return Err(StartGroupError::ShuttingDown { group });
         }
@@ -77,6 +89,7 @@ impl GroupTable {
         if let Some(holder) = groups.names.get(&id).cloned() {
             return Err(StartGroupError::IdTaken { group, id, holder });
         }
+
         groups.names.insert(id, name.clone());
         let slot = Slot {
             id,
@@ -97,7 +110,9 @@ impl GroupTable {
         groups.wake(name);
         groups.active.remove(name);
         if let Some(slot) = groups.by_name.remove(name) {
-            groups.counts.all -= usize::from(slot.hosted.is_some());
+            if slot.hosted.is_some() {
+                groups.counts.all -= 1;
+            }
             groups.names.remove(&slot.id);
         }
     }
@@ -118,9 +133,12 @@ impl GroupTable {
 
     /// Returns the running groups, sorted by name.
     pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
-        let groups = self.groups();
-        let hosted = groups.by_name.values().flat_map(|slot| &slot.hosted);
-        hosted.map(|(group, _)| Arc::clone(group)).collect()
+        self.groups()
+            .by_name
+            .values()
+            .filter_map(|slot| slot.hosted.as_ref())
+            .map(|(group, _)| Arc::clone(group))
+            .collect()
     }
 
     /// Returns the running groups that are not resting, sorted by name.
@@ -136,28 +154,34 @@ impl GroupTable {
     ) -> Vec<Arc<dyn GroupOperations>> {
         let groups = self.groups();
         let mut chosen: BTreeMap<_, _> = groups.active.iter().collect();
-        chosen.extend(ids.filter_map(|id| {
-            let (name, slot) = groups.by_name.get_key_value(groups.names.get(&id)?)?;
-            let (group, _) = slot.hosted.as_ref()?;
-            (slot.resting == Some(false)).then_some((name, group))
-        }));
+        for id in ids {
+            if let Some(name) = groups.names.get(&id)
+                && let Some(slot) = groups.by_name.get(name)
+                && let Some((group, _)) = &slot.hosted
+                && slot.resting == Some(RestingAs::Follower)
+            {
+                chosen.insert(name, group);
+            }
+        }
         chosen.into_values().cloned().collect()
     }
 
     /// Returns the resting groups, sorted by name.
     pub(crate) fn resting(&self) -> Vec<Arc<dyn GroupOperations>> {
-        let groups = self.groups();
-        let resting = groups.by_name.values().filter(|it| it.resting.is_some());
-        let hosted = resting.flat_map(|slot| &slot.hosted);
-        hosted.map(|(group, _)| Arc::clone(group)).collect()
+        self.groups()
+            .by_name
+            .values()
+            .filter(|slot| slot.resting.is_some())
+            .filter_map(|slot| slot.hosted.as_ref())
+            .map(|(group, _)| Arc::clone(group))
+            .collect()
     }
 
     pub(crate) fn is_running(&self, name: &GroupName) -> bool {
-        let groups = self.groups();
-        groups
+        self.groups()
             .by_name
             .get(name)
-            .is_some_and(|it| it.hosted.is_some())
+            .is_some_and(|slot| slot.hosted.is_some())
     }
 
     pub(crate) fn counts(&self) -> GroupCounts {
@@ -167,18 +191,30 @@ impl GroupTable {
     /// Lets an active group rest until [`Self::wake`] is called. `leads` is whether this node is the
     /// group's leader.
     pub(crate) fn rest(&self, group: &Arc<dyn GroupOperations>, leads: bool) {
-        let (groups, name) = (&mut *self.groups(), group.name());
+        let mut groups = self.groups();
+        let name = group.name();
         // Another group may have taken the name since the caller sampled this one.
-        if groups
+        let is_active = groups
             .active
             .get(name)
-            .is_some_and(|it| Arc::ptr_eq(it, group))
-            && let Some(slot) = groups.by_name.get_mut(name)
-        {
-            (slot.resting, slot.has_rested) = (Some(leads), true);
-            groups.active.remove(name);
-            groups.counts.resting += 1;
-            groups.counts.resting_led += usize::from(leads);
+            .is_some_and(|active| Arc::ptr_eq(active, group));
+        if !is_active {
+            return;
+        }
+        let Some(slot) = groups.by_name.get_mut(name) else {
+            return;
+        };
+
+        slot.resting = Some(if leads {
+            RestingAs::Leader
+        } else {
+            RestingAs::Follower
+        });
+        slot.has_rested = true;
+        groups.active.remove(name);
+        groups.counts.resting += 1;
+        if leads {
+            groups.counts.resting_led += 1;
         }
     }
 
@@ -188,17 +224,18 @@ impl GroupTable {
     }
 
     pub(crate) fn is_resting(&self, name: &GroupName) -> bool {
-        let groups = self.groups();
-        groups
+        self.groups()
             .by_name
             .get(name)
-            .is_some_and(|it| it.resting.is_some())
+            .is_some_and(|slot| slot.resting.is_some())
     }
 
     /// Returns whether the group has rested at any time since it was started.
     pub(crate) fn has_rested(&self, name: &GroupName) -> bool {
-        let groups = self.groups();
-        groups.by_name.get(name).is_some_and(|it| it.has_rested)
+        self.groups()
+            .by_name
+            .get(name)
+            .is_some_and(|slot| slot.has_rested)
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {
@@ -215,17 +252,19 @@ pub(crate) struct Reservation<'a> {
 impl Reservation<'_> {
     /// Records that the group is running, unless the manager has begun to shut down.
     pub(crate) fn fill(mut self, hosted: Hosted) -> Result<(), StartGroupError> {
+        let (group, _) = &hosted;
         let mut groups = self.table.groups();
         if groups.stopping {
             drop(groups);
-            let group = hosted.0.name().clone();
-            return Err(StartGroupError::ShuttingDown { group });
+            return Err(StartGroupError::ShuttingDown {
+                group: group.name().clone(),
+            });
         }
         if let Some(name) = self.name.take()
             && let Some(slot) = groups.by_name.get_mut(&name)
         {
-            let (group, _) = slot.hosted.insert(hosted);
             let group = Arc::clone(group);
+            slot.hosted = Some(hosted);
             groups.active.insert(name, group);
             groups.counts.all += 1;
         }

@@ -43,21 +43,27 @@ impl LocalGroups {
         transport: TransportHandle,
         config: RaftManagerConfig,
     ) -> Result<Self, InvalidConfig> {
-        let probes = (config.timing == Timing::Adaptive).then(|| {
-            let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
-            let registration = transport.register(PROBES, Arc::clone(&probes) as _);
-            let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
-            Ok((probes, registration))
-        });
-        let (probes, config) = (probes.transpose()?, Arc::new(config));
+        let probes = match config.timing {
+            Timing::Fixed => None,
+            Timing::Adaptive => {
+                let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
+                let registration = transport
+                    .register(PROBES, Arc::clone(&probes) as _)
+                    .map_err(|_| InvalidConfig::ProbesTaken)?;
+                Some((probes, registration))
+            }
+        };
+        let weak_probes = match &probes {
+            Some((probes, _)) => Arc::downgrade(probes),
+            None => Weak::new(),
+        };
+
+        let config = Arc::new(config);
         let findings = Arc::new(Findings::load(transport.clone()));
-        let timing = probes
-            .as_ref()
-            .map_or_else(Weak::new, |it| Arc::downgrade(&it.0));
         let peers = Peers::new(
             transport.clone(),
             Arc::clone(&config),
-            timing,
+            weak_probes,
             Arc::clone(&findings),
         );
         Ok(Self {
@@ -89,9 +95,14 @@ impl LocalGroups {
 
     /// Creates the state for this node's requests to a group.
     pub(crate) fn origin(&self, name: GroupName, id: GroupId) -> Origin {
-        let (handle, config) = (self.transport.clone(), Arc::clone(&self.config));
-        let (concerns, leaders) = (self.concerns.clone(), Arc::clone(&self.leaders));
-        Origin::new(name, id, handle, config, concerns, leaders)
+        Origin::new(
+            name,
+            id,
+            self.transport.clone(),
+            Arc::clone(&self.config),
+            self.concerns.clone(),
+            Arc::clone(&self.leaders),
+        )
     }
 
     /// Returns the services for a group that is starting.
@@ -110,13 +121,17 @@ impl LocalGroups {
 
     /// Returns the probes, if timing is adaptive.
     fn probes(&self) -> Option<Arc<Probes>> {
-        lock(&self.probes).as_ref().map(|it| Arc::clone(&it.0))
+        lock(&self.probes)
+            .as_ref()
+            .map(|(probes, _)| Arc::clone(probes))
     }
 
     /// Returns the peers that adaptive timing probes.
     pub(crate) fn probed_peers(&self) -> Vec<u64> {
-        let probes = lock(&self.probes);
-        probes.as_ref().map_or_else(Vec::new, |it| it.0.peers())
+        match lock(&self.probes).as_ref() {
+            Some((probes, _)) => probes.peers(),
+            None => Vec::new(),
+        }
     }
 
     /// Emits an event on behalf of another part of the manager.
@@ -134,10 +149,11 @@ impl LocalGroups {
         &self,
         name: &GroupName,
     ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
-        let hosted = self.table.get(name);
-        hosted.ok_or_else(|| OperationError::UnknownGroup {
-            group: name.clone(),
-        })
+        self.table
+            .get(name)
+            .ok_or_else(|| OperationError::UnknownGroup {
+                group: name.clone(),
+            })
     }
 
     /// Returns a type-erased handle to a local group.
@@ -145,8 +161,8 @@ impl LocalGroups {
         &self,
         name: &GroupName,
     ) -> Result<Arc<dyn GroupOperations>, OperationError> {
-        let hosted = self.hosted(name);
-        hosted.map(|(group, _)| group)
+        let (group, _) = self.hosted(name)?;
+        Ok(group)
     }
 
     /// Returns the names of the running groups, sorted.
@@ -170,8 +186,9 @@ impl LocalGroups {
     pub(crate) fn remove(&self, name: &GroupName) {
         lock(&self.repairable).remove(name);
         self.table.remove(name);
-        let group = name.clone();
-        self.raise(Event::GroupClosed { group });
+        self.raise(Event::GroupClosed {
+            group: name.clone(),
+        });
     }
 
     /// Stops the background tasks, and makes the probes unreachable for peers.

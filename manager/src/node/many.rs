@@ -37,8 +37,10 @@ impl Scan {
     /// Returns how long to wait after a scan of `groups` groups, so that scans take only a small
     /// share of the CPU time.
     pub(crate) fn pause(self, groups: usize) -> Duration {
+        if groups < PACED_GROUPS_MIN {
+            return Duration::ZERO;
+        }
         match self {
-            _ if groups < PACED_GROUPS_MIN => Duration::ZERO,
             Self::Records => times(Duration::from_micros(50), groups),
             Self::Status => times(Duration::from_micros(250), groups),
         }
@@ -77,14 +79,15 @@ pub(crate) async fn each_group<G, T, Done>(
 where
     Done: Future<Output = Result<T, OperationError>>,
 {
-    let numbered = stream::iter(groups).enumerate();
-    let running = numbered.map(|(index, (group, handle))| {
-        let done = operation(handle);
-        async move {
-            let result = done.await;
-            (index, GroupResult { group, result })
-        }
-    });
+    let running = stream::iter(groups)
+        .enumerate()
+        .map(|(index, (group, handle))| {
+            let done = operation(handle);
+            async move {
+                let result = done.await;
+                (index, GroupResult { group, result })
+            }
+        });
     // An ordered buffer would count the finished groups after a slow one against the limit.
     let results: BTreeMap<_, _> = running.buffer_unordered(concurrency).collect().await;
     results.into_values().collect()
@@ -118,6 +121,6 @@ mod tests {
             Ok(started.elapsed().as_secs())
         });
         let ends = results.await.into_iter().map(|it| it.result.unwrap());
-        assert_eq!(Vec::from_iter(ends), [60, 1, 2, 3]);
+        assert_eq!(ends.collect::<Vec<_>>(), [60, 1, 2, 3]);
     }
 }

@@ -28,11 +28,10 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(crate) fn new(local: Arc<LocalGroups>, slot: Weak<dyn ClusterSlot>) -> Self {
-        let timed_out = TimedOut::default();
         Self {
             local,
             slot,
-            timed_out,
+            timed_out: TimedOut::default(),
         }
     }
 
@@ -48,9 +47,10 @@ impl Directory {
 
     /// Returns the admitted nodes, or none if there is no cluster.
     pub(crate) fn admitted(&self) -> BTreeSet<u64> {
-        let state = self.state();
-        let nodes = state.iter().flat_map(|state| state.admitted());
-        nodes.map(|entry| entry.record.node).collect()
+        match self.state() {
+            Some(state) => state.admitted().map(|entry| entry.record.node).collect(),
+            None => BTreeSet::new(),
+        }
     }
 
     /// Returns the sets of voters of `group`, whether or not this node hosts the group.
@@ -58,9 +58,12 @@ impl Directory {
         if let Ok(hosted) = self.local.operations(group) {
             return hosted.sample().voter_sets;
         }
-        let state = self.state();
-        let record = state.as_ref().and_then(|state| state.groups.get(group));
-        Vec::from_iter(record.map(|record| record.voters.iter().copied().collect()))
+        if let Some(state) = self.state()
+            && let Some(record) = state.groups.get(group)
+        {
+            return vec![record.voters.clone()];
+        }
+        Vec::new()
     }
 
     /// Returns a client that finds the leader among `members`, or through a local replica.
@@ -70,9 +73,10 @@ impl Directory {
         id: GroupId,
         members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
     ) -> GroupClient {
-        let (local, named) = (Arc::downgrade(&self.local), name.clone());
+        let local = Arc::downgrade(&self.local);
+        let group = name.clone();
         let hosted = move || {
-            let (_, client) = local.upgrade()?.table.get(&named)?;
+            let (_, client) = local.upgrade()?.table.get(&group)?;
             // Use the other members if the local replica no longer accepts requests.
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
@@ -80,8 +84,9 @@ impl Directory {
         let origin = self.local.origin(name, id);
         let slot = Weak::clone(&self.slot);
         let removed = move || {
-            let cluster = slot.upgrade().and_then(|slot| slot.progress());
-            cluster.is_some_and(|cluster| cluster.is_removed())
+            slot.upgrade()
+                .and_then(|slot| slot.progress())
+                .is_some_and(|cluster| cluster.is_removed())
         };
         let guide = Members::new(members, hosted, removed, self.timed_out.clone());
         GroupClient::new(origin, Arc::new(guide), false)
@@ -90,27 +95,32 @@ impl Directory {
     /// Returns a client for the named group. The client finds the leader through the local replica
     /// if possible, and otherwise through the members listed in the meta state.
     pub(crate) fn find(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
-        let here = self.local.hosted(name);
+        let hosted = self.local.hosted(name);
         // A replica without a membership has no peers to contact. It gets its membership from the
         // leader, which may first need this very request.
-        if let Ok((here, client)) = &here
-            && !here.status().voters.is_empty()
+        if let Ok((replica, client)) = &hosted
+            && !replica.status().voters.is_empty()
         {
             return Ok(client.clone());
         }
-        let placed = self.placed(name);
-        placed.or_else(|_| here.map(|(_, client)| client))
+        if let Ok(client) = self.placed(name) {
+            return Ok(client);
+        }
+        let (_, client) = hosted?;
+        Ok(client)
     }
 
     /// Returns clients for all groups of the cluster, or for the local groups if there is no
     /// cluster.
     pub(crate) fn all(&self) -> Vec<GroupClient> {
-        let mut names = BTreeSet::from_iter(self.local.group_names());
+        let mut names: BTreeSet<_> = self.local.group_names().into_iter().collect();
         if let Some(state) = self.state() {
             names.extend(state.groups.keys().cloned());
         }
-        let clients = names.iter().map(|name| self.find(name));
-        clients.filter_map(Result::ok).collect()
+        names
+            .iter()
+            .filter_map(|name| self.find(name).ok())
+            .collect()
     }
 
     /// Returns a client that finds the group's members in the meta state, even if this node has a
@@ -120,18 +130,16 @@ impl Directory {
             group: name.clone(),
         };
         let meta = self.cluster().ok_or_else(unknown)?.meta.clone();
-        let id = meta.state().groups.get(name).map(|group| group.id);
-        let id = GroupId::new(id.ok_or_else(unknown)?);
-        let (group, transport) = (name.clone(), self.local.transport.clone());
+        let id = meta.state().groups.get(name).ok_or_else(unknown)?.id;
+
+        let group = name.clone();
+        let transport = self.local.transport.clone();
         // This is called whenever no leader is known, because the group may have moved.
-        let members = move || {
-            let state = meta.state();
-            let record = state.groups.get(&group);
-            record.map_or_else(Vec::new, |it| {
-                possible_leaders(it, |node| reaches(&transport, node))
-            })
+        let members = move || match meta.state().groups.get(&group) {
+            Some(record) => possible_leaders(record, |node| reaches(&transport, node)),
+            None => Vec::new(),
         };
-        Ok(self.client(name.clone(), id, members))
+        Ok(self.client(name.clone(), GroupId::new(id), members))
     }
 }
 
@@ -141,7 +149,7 @@ impl Directory {
 /// listed as a learner, and the desired voter may not be a member yet.
 fn possible_leaders(group: &GroupRecord, is_reachable: impl Fn(u64) -> bool) -> Vec<u64> {
     let learners = group.learners.iter().filter(|&&node| is_reachable(node));
-    let mut nodes = Vec::from_iter(group.voters.iter().chain(learners).copied());
+    let mut nodes: Vec<u64> = group.voters.iter().chain(learners).copied().collect();
     // A call to a node that has just died would wait for a dial to fail.
     nodes.sort_by_key(|&node| !is_reachable(node));
     nodes

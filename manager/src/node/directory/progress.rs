@@ -93,13 +93,15 @@ impl Progress {
 
     /// Returns whether the application no longer runs the group `name` of the cluster `state`.
     pub(crate) fn is_unused(&self, state: &MetaState, name: &GroupName) -> bool {
-        state.meta.as_ref() != Some(name) && !self.declared.runs(name)
+        !state.is_meta_group(name) && !self.declared.runs(name)
     }
 
     /// Returns the reason why the application cannot serve the cluster's groups, if there is one.
     pub(crate) fn misfit(&self) -> Option<String> {
-        let checked = self.declared.check(&self.meta.state());
-        checked.err().map(|error| error.to_string())
+        self.declared
+            .check(&self.meta.state())
+            .err()
+            .map(|error| error.to_string())
     }
 
     /// Returns whether this node takes part in the cluster.
@@ -168,13 +170,13 @@ impl Progress {
             Phase::Failed(error) if node == self.me => {
                 return FormationState::Failed(error.to_string());
             }
-            Phase::Asking(why) if state.uid == 0 => {
-                let otherwise = match node == self.me {
-                    true => "it is querying its peers",
-                    false => "it has responded",
+            Phase::Asking(reasons) if state.uid == 0 => {
+                let reason = match reasons.get(&node) {
+                    Some(reason) => reason.as_str(),
+                    None if node == self.me => "it is querying its peers",
+                    None => "it has responded",
                 };
-                let why = why.get(&node).cloned();
-                return FormationState::Pending(why.unwrap_or_else(|| otherwise.to_owned()));
+                return FormationState::Pending(reason.to_owned());
             }
             Phase::Asking(_) | Phase::Running | Phase::Failed(_) => {}
         }
@@ -192,11 +194,12 @@ impl Progress {
         &'a self,
         state: &'a MetaState,
     ) -> impl Iterator<Item = (&'a GroupName, FormationState)> {
-        let groups = state.groups.iter();
-        groups.map(|(name, group)| match self.is_unused(state, name) {
-            true => (name, FormationState::Done),
-            false if state.is_arriving(name, self.me) => (name, FormationState::Done),
-            false => (name, self.group_state(name, group)),
+        state.groups.iter().map(|(name, group)| {
+            if self.is_unused(state, name) || state.is_arriving(name, self.me) {
+                (name, FormationState::Done)
+            } else {
+                (name, self.group_state(name, group))
+            }
         })
     }
 
@@ -219,10 +222,11 @@ impl Progress {
             return self.pending(name, "this node was restored and has not caught up yet");
         }
         let status = open.status();
-        let mut members = status.voters.iter().chain(&status.learners);
-        let member = members.any(|node| *node == self.me);
-        why_not_ready(status.leader, member)
-            .map_or(FormationState::Done, |why| self.pending(name, why))
+        let is_member = status.voters.contains(&self.me) || status.learners.contains(&self.me);
+        match why_not_ready(status.leader, is_member) {
+            Some(reason) => self.pending(name, reason),
+            None => FormationState::Done,
+        }
     }
 
     /// Returns a `Pending` state for the node or group `what`. The reason is the recorded problem,

@@ -8,7 +8,7 @@ use quicraft_transport::chance;
 use quicraft_transport::connection_state::Backoff;
 use tokio::time::{Instant, sleep_until};
 
-use super::{LeaderMove, Leaders};
+use super::{LeaderMove, Leaders, Observed};
 use crate::node::many::each_group;
 use crate::plan::leaders::{self as plan, LedGroup};
 use crate::requests::control::at_most;
@@ -31,11 +31,13 @@ pub(crate) fn drain(
     deadline: Instant,
 ) -> BoxFuture<'_, Vec<GroupResult<LeaderMove>>> {
     Box::pin(async move {
-        let (me, mut rest) = (leaders.local.me(), leaders.directory.all());
+        let me = leaders.local.me();
+        let mut remaining = leaders.directory.all();
         if node == me {
             // This node cannot lead a group that it does not host.
-            rest.retain(|group| leaders.local.operations(group.name()).is_ok());
+            remaining.retain(|group| leaders.local.operations(group.name()).is_ok());
         }
+
         let mut drain = Drain {
             leaders,
             node,
@@ -45,26 +47,32 @@ pub(crate) fn drain(
         let config = &leaders.local.config;
         let mut backoff = Backoff::new(config.retry_min, config.retry_max);
         loop {
-            drain.round(&rest, deadline).await;
+            drain.round(&remaining, deadline).await;
+
             let table = leaders.local.peers.table();
             // Without a majority, a group cannot elect another leader.
-            let can_commit = |group: &GroupClient| {
-                let local = leaders.local.operations(group.name());
-                local.is_ok_and(|it| table.judge(it.id().get(), it.status().voters).can_commit())
+            let can_commit = |group: &GroupClient| match leaders.local.operations(group.name()) {
+                Ok(replica) => table
+                    .judge(replica.id().get(), replica.status().voters)
+                    .can_commit(),
+                Err(_) => false,
             };
-            rest.retain(|group| {
+            remaining.retain(|group| {
                 let result = drain.results.get(group.name());
-                matches!(result, Some(Err(error)) if error.is_retryable())
-                    && (node != me || can_commit(group))
+                let is_retryable = matches!(result, Some(Err(error)) if error.is_retryable());
+                is_retryable && (node != me || can_commit(group))
             });
+
             let until = at_most(deadline, backoff.next_wait(chance::random()));
-            if rest.is_empty() || until >= deadline {
+            if remaining.is_empty() || until >= deadline {
                 break;
             }
             sleep_until(until).await;
         }
-        let results = drain.results.into_iter();
-        results
+
+        drain
+            .results
+            .into_iter()
             .map(|(group, result)| GroupResult { group, result })
             .collect()
     })
@@ -74,50 +82,64 @@ impl Drain<'_> {
     /// Makes one attempt to transfer leadership of each of `groups` away from the node being
     /// drained, and records the results.
     async fn round(&mut self, groups: &[GroupClient], deadline: Instant) {
-        let (leaders, me) = (self.leaders, self.leaders.local.me());
+        let leaders = self.leaders;
+        let me = leaders.local.me();
         let mut asked = Vec::new();
         for group in groups {
             let leader = leaders.local_leader(group.name());
             // Skip the request if local state shows that the drained node is not the leader.
-            if leader.map_or(self.node == me, |leader| leader != self.node) {
+            let needs_no_transfer = match leader {
+                Some(leader) => leader != self.node,
+                None => self.node == me,
+            };
+            if needs_no_transfer {
                 self.keep(group.name(), leader);
             } else {
                 asked.push(group.clone());
             }
         }
+
         let fetched = leaders.fetch_progress(asked, deadline).await;
-        let (mut led, table) = (Vec::new(), leaders.local.peers.table());
-        for fetched in fetched {
-            match fetched.result {
-                Ok(observed) if observed.1.leader == self.node => {
-                    let group = leaders.plan_input(&observed, &table);
-                    self.known.insert(fetched.group.clone(), group);
-                    led.push((fetched.group, observed));
+        let table = leaders.local.peers.table();
+        let mut led = Vec::new();
+        for GroupResult { group, result } in fetched {
+            match result {
+                Ok(observed) if observed.progress.leader == self.node => {
+                    self.known
+                        .insert(group.clone(), leaders.plan_input(&observed, &table));
+                    led.push((group, observed));
                 }
-                Ok((_, progress)) => self.keep(&fetched.group, Some(progress.leader)),
-                Err(error) => drop(self.results.insert(fetched.group, Err(error))),
+                Ok(observed) => self.keep(&group, Some(observed.progress.leader)),
+                Err(error) => {
+                    self.results.insert(group, Err(error));
+                }
             }
         }
+
         let known: Vec<_> = self.known.values().cloned().collect();
-        let plan = plan::drain(&known, self.node);
-        let successors = plan.into_iter().map(|step| (step.group, step.to));
-        let successors: BTreeMap<_, _> = successors.collect();
+        let successors: BTreeMap<_, _> = plan::drain(&known, self.node)
+            .into_iter()
+            .map(|step| (step.group, step.to))
+            .collect();
         let concurrency = leaders.local.config.drain_parallelism;
-        let transferred = each_group(led, concurrency, |(group, progress)| {
-            let successor = successors.get(group.name()).copied();
+        let transfers = each_group(led, concurrency, |Observed { client, progress }| {
+            let successor = successors.get(client.name()).copied();
             async move {
-                let successor =
-                    successor.ok_or_else(|| leaders.no_successor(group.name(), &progress))?;
-                let deadline = leaders.step_deadline(deadline);
-                group.transfer(successor, deadline).await
+                let Some(successor) = successor else {
+                    return Err(leaders.no_successor(client.name(), &progress));
+                };
+                client
+                    .transfer(successor, leaders.step_deadline(deadline))
+                    .await
             }
         });
-        for one in transferred.await {
-            if let (Ok(moved), Some(known)) = (&one.result, self.known.get_mut(&one.group)) {
+        for GroupResult { group, result } in transfers.await {
+            if let Ok(moved) = &result
+                && let Some(known) = self.known.get_mut(&group)
+            {
                 known.leader = moved.to;
             }
-            let result = one.result.map(LeaderMove::Moved);
-            self.results.insert(one.group, result);
+            self.results.insert(group, result.map(LeaderMove::Moved));
         }
     }
 

@@ -63,7 +63,10 @@ pub(crate) struct Balanced {
 pub(crate) type MayMove<'a> = dyn Fn() -> bool + Sync + 'a;
 
 /// A group's client, and the progress that its leader reported.
-type Observed = (GroupClient, GroupProgress);
+struct Observed {
+    client: GroupClient,
+    progress: GroupProgress,
+}
 
 /// Returns the number of entries that a member lacks, if the leader knows it.
 fn lag(progress: &GroupProgress, node: u64) -> Option<u64> {
@@ -72,8 +75,11 @@ fn lag(progress: &GroupProgress, node: u64) -> Option<u64> {
 
 /// Returns the voters other than the leader.
 fn others(progress: &GroupProgress) -> impl Iterator<Item = u64> {
-    let voters = progress.voters.iter().copied();
-    voters.filter(|&node| node != progress.leader)
+    progress
+        .voters
+        .iter()
+        .copied()
+        .filter(|&node| node != progress.leader)
 }
 
 /// Inspects and moves the leaders of all groups that this node knows.
@@ -85,8 +91,10 @@ pub(crate) struct Leaders<'a> {
 
 impl<'a> Leaders<'a> {
     pub(crate) fn new(directory: &'a Directory) -> Self {
-        let local = &directory.local;
-        Self { directory, local }
+        Self {
+            directory,
+            local: &directory.local,
+        }
     }
 
     /// Transfers a group's leadership to the voter `to`.
@@ -117,14 +125,19 @@ impl<'a> Leaders<'a> {
         Box::pin(async move {
             let client = self.directory.find(group)?;
             let progress = client.progress(deadline).await?;
-            let (observed, table) = ((client, progress), self.local.peers.table());
+            let table = self.local.peers.table();
+            let observed = Observed { client, progress };
             let led = self.plan_input(&observed, &table);
-            let (client, progress) = observed;
-            let candidates = others(&progress).filter(|node| led.candidates.contains(node));
-            let candidates =
-                candidates.filter_map(|it| Some((it, led.rank(it), lag(&progress, it)?)));
-            let successor = plan::successor(candidates, 0);
-            let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
+
+            let Observed { client, progress } = observed;
+            let candidates = others(&progress)
+                .filter(|node| led.candidates.contains(node))
+                .filter_map(|node| {
+                    let lag = lag(&progress, node)?;
+                    Some((node, led.rank(node), lag))
+                });
+            let successor = plan::successor(candidates, 0)
+                .ok_or_else(|| self.no_successor(group, &progress))?;
             client.transfer(successor, deadline).await
         })
     }
@@ -145,50 +158,73 @@ impl<'a> Leaders<'a> {
             links,
             ..self.local.peers.table()
         };
-        let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
-        let led = Vec::from_iter(observed.map(|it| {
-            let mut led = self.plan_input(it, &table);
-            // Another leader would have to start a copy again.
-            let is_source = |node, stage| node == led.leader && stage <= CopyStage::Sending;
-            let id = it.0.id().get();
-            // Slow disks leave one replica after another behind, and make each transfer expensive.
-            let is_behind = table.trouble(led.leader, id) == Some(Trouble::Behind);
-            if is_behind || table.furthest_copy(id, is_source).is_some() {
-                led.candidates.retain(|&node| node == led.leader);
-            }
-            led
-        }));
-        let is_complete = led.iter().all(LedGroup::can_use_every_voter);
-        let plan = plan::balance(&led);
-        let plan = plan.into_iter().map(|step| (step.group.clone(), step));
-        let plan: BTreeMap<GroupName, Handover> = plan.collect();
-        let ended = AtomicBool::new(false);
-        let groups = fetched.into_iter().map(|one| (one.group, one.result));
-        let moves = each_group(groups.collect(), BALANCE_CONCURRENCY, |observed| async {
-            let (group, progress) = observed?;
-            let leader = Some(progress.leader);
-            let Some(step) = plan.get(group.name()) else {
-                return Ok(LeaderMove::Kept { leader });
-            };
-            let now = self.local_leader(group.name());
-            let moved_by_itself = now.is_some_and(|now| now != step.from);
-            ended.fetch_or(!may_move(), Ordering::Relaxed);
-            if moved_by_itself || ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
+
+        let led: Vec<_> = fetched
+            .iter()
+            .filter_map(|fetched| fetched.result.as_ref().ok())
+            .map(|observed| self.balance_input(observed, &table))
+            .collect();
+        let can_use_every_voter = led.iter().all(LedGroup::can_use_every_voter);
+        let plan: BTreeMap<GroupName, Handover> = plan::balance(&led)
+            .into_iter()
+            .map(|step| (step.group.clone(), step))
+            .collect();
+
+        let has_ended = AtomicBool::new(false);
+        let groups = fetched
+            .into_iter()
+            .map(|fetched| (fetched.group, fetched.result))
+            .collect();
+        let moves = each_group(groups, BALANCE_CONCURRENCY, |observed| async {
+            let Observed { client, progress } = observed?;
+            let reported_leader = Some(progress.leader);
+            let Some(step) = plan.get(client.name()) else {
                 return Ok(LeaderMove::Kept {
-                    leader: now.or(leader),
+                    leader: reported_leader,
+                });
+            };
+
+            let current_leader = self.local_leader(client.name());
+            let moved_by_itself = current_leader.is_some_and(|leader| leader != step.from);
+            if !may_move() {
+                has_ended.store(true, Ordering::Relaxed);
+            }
+            if moved_by_itself || has_ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
+                return Ok(LeaderMove::Kept {
+                    leader: current_leader.or(reported_leader),
                 });
             }
+
             let timed = rest.time_transfer();
-            let moved = group.transfer(step.to, self.step_deadline(deadline)).await;
+            let moved = client.transfer(step.to, self.step_deadline(deadline)).await;
             drop(timed);
-            if moved.is_err() && group.progress(self.step_deadline(deadline)).await.is_err() {
-                ended.store(true, Ordering::Relaxed);
+            if moved.is_err() && client.progress(self.step_deadline(deadline)).await.is_err() {
+                has_ended.store(true, Ordering::Relaxed);
             }
             moved.map(LeaderMove::Moved)
         })
         .await;
-        let is_complete = is_complete && !ended.into_inner();
-        Balanced { moves, is_complete }
+
+        Balanced {
+            moves,
+            is_complete: can_use_every_voter && !has_ended.into_inner(),
+        }
+    }
+
+    /// Works like [`plan_input`](Self::plan_input), but keeps a leader in place if moving it would cost
+    /// more than an even load is worth.
+    fn balance_input(&self, observed: &Observed, table: &Table) -> LedGroup {
+        let mut led = self.plan_input(observed, table);
+        let id = observed.client.id().get();
+        let leader = led.leader;
+        // Slow disks leave one replica after another behind, and make each transfer expensive.
+        let is_behind = table.trouble(leader, id) == Some(Trouble::Behind);
+        // Another leader would have to start a copy again.
+        let is_source = |node, stage| node == leader && stage <= CopyStage::Sending;
+        if is_behind || table.furthest_copy(id, is_source).is_some() {
+            led.candidates.retain(|&node| node == leader);
+        }
+        led
     }
 
     /// Returns the leader of `group` as known to the local replica, without contacting another
@@ -203,45 +239,47 @@ impl<'a> Leaders<'a> {
         groups: Vec<GroupClient>,
         deadline: Instant,
     ) -> Vec<GroupResult<Observed>> {
-        let (named, parallelism) = (groups.into_iter(), self.local.config.parallelism);
-        let named = named.map(|group| (group.name().clone(), group));
-        each_group(named.collect(), parallelism, |group| async {
-            let progress = group.progress(self.step_deadline(deadline)).await?;
-            Ok((group, progress))
+        let named = groups
+            .into_iter()
+            .map(|client| (client.name().clone(), client))
+            .collect();
+        each_group(named, self.local.config.parallelism, |client| async {
+            let progress = client.progress(self.step_deadline(deadline)).await?;
+            Ok(Observed { client, progress })
         })
         .await
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.
     fn plan_input(&self, observed: &Observed, table: &Table) -> LedGroup {
-        let ((group, progress), state) = (observed, self.local.peers.cluster());
-        let (voters, named) = (progress.voters.iter().copied(), (group.name(), group.id()));
-        let rank = |node| (node, Rank::of(&state, table, named, node));
+        let Observed { client, progress } = observed;
+        let state = self.local.peers.cluster();
+        let voters = progress.voters.iter().copied();
+        let rank = |node| Rank::of(&state, table, (client.name(), client.id()), node);
         // A rebuild copies the leader's state, so it chooses the leader itself.
-        let is_pinned = state.operations.rebuild_in(group.name()).is_some();
+        let is_pinned = state.operations.rebuild_in(client.name()).is_some();
         let could_lead = |&node: &u64| {
-            node == progress.leader || !is_pinned && self.could_lead(observed, table, node)
+            node == progress.leader || (!is_pinned && self.could_lead(observed, table, node))
         };
         LedGroup {
-            name: group.name().clone(),
+            name: client.name().clone(),
             leader: progress.leader,
-            ranks: voters.clone().map(rank).collect(),
+            ranks: voters.clone().map(|node| (node, rank(node))).collect(),
             candidates: voters.filter(could_lead).collect(),
         }
     }
 
     /// Returns whether the follower `node` is able to lead the group now, however badly. That is
     /// the case if it works, has responded recently and has little lag.
-    fn could_lead(&self, (group, progress): &Observed, table: &Table, node: u64) -> bool {
-        let (config, silent) = (&self.local.config, progress.since_acked.get(&node));
+    fn could_lead(&self, observed: &Observed, table: &Table, node: u64) -> bool {
+        let Observed { client, progress } = observed;
+        let config = &self.local.config;
+        let silence = progress.since_acked.get(&node).copied().flatten();
         // Check the link too, because a node that has just stopped still responded recently.
         (progress.leader != self.local.me() || table.is_up(node))
-            && table.fitness(node, group.id().get()) < Fitness::Unable
+            && table.fitness(node, client.id().get()) < Fitness::Unable
             && lag(progress, node).is_some_and(|lag| lag <= config.promote_lag_max)
-            && silent
-                .copied()
-                .flatten()
-                .is_some_and(|it| it <= config.candidate_silence_max)
+            && silence.is_some_and(|silence| silence <= config.candidate_silence_max)
     }
 
     /// Returns the deadline for a request to one group.

@@ -24,13 +24,18 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
     loop {
         let now = ticks.tick().await;
         let Some(local) = local.upgrade() else { return };
-        let is_drained = local.peers.cluster().operations.drains(local.me());
-        drained_since = is_drained.then(|| drained_since.unwrap_or(now));
+        if !local.peers.cluster().operations.drains(local.me()) {
+            drained_since = None;
+        } else if drained_since.is_none() {
+            drained_since = Some(now);
+        }
         // The caller of a drain first gets the time to spread the groups evenly.
-        let is_drained = drained_since.is_some_and(|it| now - it >= local.config.drain_timeout);
+        let is_drained =
+            drained_since.is_some_and(|since| now - since >= local.config.drain_timeout);
         if !is_drained && !local.peers.is_troubled() {
             continue;
         }
+
         let deadline = Instant::now() + local.config.transfer_timeout;
         let transfers = successors(&local, is_drained).into_iter();
         drop(local);
@@ -42,8 +47,12 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
 
 /// Returns the groups that this node should stop leading, each with its next leader.
 fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperations>, u64)> {
-    let (me, state, table) = (local.me(), local.peers.cluster(), local.peers.table());
-    let chosen = local.running().into_iter().filter_map(|group| {
+    let me = local.me();
+    let state = local.peers.cluster();
+    let table = local.peers.table();
+
+    let mut transfers = Vec::new();
+    for group in local.running() {
         // A leader that is merely behind stays, because its followers may be about to report the
         // same. A rebuild would take its source's leadership back from any successor.
         let id = group.id().get();
@@ -51,14 +60,15 @@ fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperat
             .trouble(me, id)
             .is_some_and(|trouble| trouble != Trouble::Behind)
             || table.disk(me) == Disk::Stalled
-            || is_drained && state.operations.rebuild_in(group.name()).is_none();
+            || (is_drained && state.operations.rebuild_in(group.name()).is_none());
         if !is_unfit && table.doubt(me, id) == Doubt::None {
-            return None;
+            continue;
         }
-        let to = better_voter(&state, &table, me, &*group, is_unfit)?;
-        Some((group, to))
-    });
-    chosen.collect()
+        if let Some(to) = better_voter(&state, &table, me, &*group, is_unfit) {
+            transfers.push((group, to));
+        }
+    }
+    transfers
 }
 
 /// Returns the next leader of `group`, if the node `me` leads it and another voter is better.
@@ -73,16 +83,23 @@ fn better_voter(
     let sample = group.sample();
     let rank = |node| Rank::of(state, table, (group.name(), group.id()), node);
     let own = rank(me);
-    let last = sample.status.last_log_index.unwrap_or(0);
-    let followers = sample.followers?.into_iter();
-    let voters = followers.filter(|it| sample.status.voters.contains(&it.node));
-    let voters = voters.filter(|it| table.is_up(it.node));
-    let ranked =
-        voters.filter_map(|it| Some((it.node, rank(it.node), last.saturating_sub(it.matched?))));
-    let better = ranked.filter(|(_, theirs, _)| {
-        theirs.fitness < Fitness::Unable
-            && theirs.ability() < own.ability()
-            && (is_unfit || theirs.doubt < own.doubt)
-    });
-    successor(better, group.id().get())
+    let last_index = sample.status.last_log_index.unwrap_or(0);
+    // Only a leader has followers.
+    let followers = sample.followers?;
+
+    let candidates = followers
+        .into_iter()
+        .filter(|follower| {
+            sample.status.voters.contains(&follower.node) && table.is_up(follower.node)
+        })
+        .filter_map(|follower| {
+            let lag = last_index.saturating_sub(follower.matched?);
+            Some((follower.node, rank(follower.node), lag))
+        })
+        .filter(|(_, theirs, _)| {
+            theirs.fitness < Fitness::Unable
+                && theirs.ability() < own.ability()
+                && (is_unfit || theirs.doubt < own.doubt)
+        });
+    successor(candidates, group.id().get())
 }

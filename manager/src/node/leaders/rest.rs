@@ -28,10 +28,9 @@ impl Rest {
     }
 
     pub(super) fn time_transfer(&self) -> Timed<'_> {
-        let started = Instant::now();
         Timed {
             rest: self,
-            started,
+            started: Instant::now(),
         }
     }
 

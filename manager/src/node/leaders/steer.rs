@@ -47,16 +47,20 @@ struct Steering<'a> {
 impl Steering<'_> {
     /// Records the groups that this node leads in this round, and forgets all other groups.
     fn observe(&mut self, led: &[GroupStatus]) {
-        let mut before = std::mem::take(&mut self.tenures);
+        let mut previous_round = std::mem::take(&mut self.tenures);
         for status in led {
-            let before = before
-                .remove(&status.name)
-                .filter(|it| it.term == status.term);
-            let tenure = Tenure {
-                term: status.term.clone(),
-                since: before.as_ref().map_or_else(Instant::now, |it| it.since),
-                previous_index: before.and_then(|it| it.index),
-                index: status.last_log_index,
+            let tenure = match previous_round.remove(&status.name) {
+                Some(previous) if previous.term == status.term => Tenure {
+                    previous_index: previous.index,
+                    index: status.last_log_index,
+                    ..previous
+                },
+                _ => Tenure {
+                    term: status.term.clone(),
+                    since: Instant::now(),
+                    previous_index: None,
+                    index: status.last_log_index,
+                },
             };
             self.tenures.insert(status.name.clone(), tenure);
         }
@@ -70,16 +74,19 @@ impl Steering<'_> {
         if !is_cut && state.zones.is_none() {
             return Vec::new();
         }
+
         let table = Table::default();
-        let groups = state.groups.iter().filter(|(name, group)| {
-            let zone = |node| Rank::of(state, &table, (name, GroupId::new(group.id)), node);
-            let is_preferred = |&node: &u64| zone(node).zone < zone(me).zone;
-            is_cut || group.voters.iter().any(is_preferred)
-        });
-        let hosted = groups.filter_map(|(name, _)| leaders.local.operations(name).ok());
-        let statuses = hosted.map(|group| group.status());
-        statuses
-            .filter(|it| it.leader == Some(me) && it.failure.is_none())
+        state
+            .groups
+            .iter()
+            .filter(|(name, group)| {
+                let zone =
+                    |node| Rank::of(state, &table, (name, GroupId::new(group.id)), node).zone;
+                is_cut || group.voters.iter().any(|&voter| zone(voter) < zone(me))
+            })
+            .filter_map(|(name, _)| leaders.local.operations(name).ok())
+            .map(|group| group.status())
+            .filter(|status| status.leader == Some(me) && status.failure.is_none())
             .collect()
     }
 
@@ -87,31 +94,47 @@ impl Steering<'_> {
     async fn steer(&mut self, state: &MetaState, led: &[GroupStatus]) {
         let leaders = self.leaders;
         let deadline = Instant::now() + leaders.local.config.transfer_timeout;
-        let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
+        let voters: BTreeSet<u64> = led
+            .iter()
+            .flat_map(|status| status.voters.clone())
+            .collect();
         let links = self.monitor.collect_links(&voters, deadline).await;
-        let (me, table) = (
-            leaders.local.me(),
-            Table {
-                links,
-                ..leaders.local.peers.table()
-            },
-        );
+        let me = leaders.local.me();
+        let table = Table {
+            links,
+            ..leaders.local.peers.table()
+        };
+
         let rank = |group: &GroupStatus, node| {
             Rank::of(state, &table, (&group.name, group.id), node).as_leader()
         };
         // A dead peer makes no voter better than another, and must not cause work in every group.
-        let led = led.iter();
-        let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));
-        let groups = led.filter_map(|it| leaders.directory.find(&it.name).ok());
-        let fetched = leaders.fetch_progress(groups.collect(), deadline).await;
-        let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
-        let movable = observed.filter_map(|observed| {
-            self.movable(observed, &table, self.tenures.get(observed.0.name())?)
-        });
-        let plan = plan::balance(&movable.collect::<Vec<_>>());
-        let plan = plan.into_iter().map(|step| (step.group.clone(), step));
+        let groups = led
+            .iter()
+            .filter(|status| {
+                status
+                    .voters
+                    .iter()
+                    .any(|&voter| rank(status, voter) < rank(status, me))
+            })
+            .filter_map(|status| leaders.directory.find(&status.name).ok())
+            .collect();
+        let fetched = leaders.fetch_progress(groups, deadline).await;
+        let movable: Vec<_> = fetched
+            .iter()
+            .filter_map(|fetched| {
+                let observed = fetched.result.as_ref().ok()?;
+                let tenure = self.tenures.get(observed.client.name())?;
+                self.movable(observed, &table, tenure)
+            })
+            .collect();
+
+        let steps = plan::balance(&movable)
+            .into_iter()
+            .map(|step| (step.group.clone(), step))
+            .collect();
         let parallelism = leaders.local.config.drain_parallelism;
-        let moved = each_group(plan.collect(), parallelism, |step| async move {
+        let transfers = each_group(steps, parallelism, |step| async move {
             if leaders.local_leader(&step.group) != Some(step.from) {
                 return Ok(());
             }
@@ -121,10 +144,10 @@ impl Steering<'_> {
                 "moving leadership to a node that reaches more nodes or is in a preferred zone"
             );
             let deadline = Instant::now() + leaders.local.config.transfer_timeout;
-            let moved = leaders.transfer(&step.group, step.to, deadline);
-            moved.await.map(drop)
+            leaders.transfer(&step.group, step.to, deadline).await?;
+            Ok(())
         });
-        for moved in moved.await {
+        for moved in transfers.await {
             if let Err(error) = moved.result {
                 tracing::warn!(target: "quicraft::cluster", %error, "cannot move a leader");
                 self.failed.insert(moved.group, Instant::now());
@@ -136,21 +159,28 @@ impl Steering<'_> {
     /// candidates. Returns `None` if there is no better voter.
     fn movable(&self, observed: &Observed, table: &Table, tenure: &Tenure) -> Option<LedGroup> {
         let leaders = self.leaders;
-        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, table));
+        let progress = &observed.progress;
+        let mut group = leaders.plan_input(observed, table);
         let me = leaders.local.me();
         if group.leader != me || progress.joint {
             return None;
         }
+
         // A voter with a stalled disk still acknowledges heartbeats, but not entries.
-        let written = progress.last_log_index.zip(tenure.previous_index);
-        let written = written.map_or(0, |(now, before)| now.saturating_sub(before));
+        let written = match (progress.last_log_index, tenure.previous_index) {
+            (Some(now), Some(before)) => now.saturating_sub(before),
+            _ => 0,
+        };
         let ranked = |node| (node, group.ranks.get(&node).copied().unwrap_or_default());
         group.candidates.retain(|&node| {
             node != me
                 && lag(progress, node).is_some_and(|lag| lag <= written)
                 && should_move(table, ranked(me), ranked(node), tenure.since.elapsed())
         });
-        (!group.candidates.is_empty()).then_some(group)
+        if group.candidates.is_empty() {
+            return None;
+        }
+        Some(group)
     }
 }
 

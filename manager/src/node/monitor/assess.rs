@@ -65,13 +65,21 @@ impl Assessor {
 
     /// Returns whether `node` is this node, or a peer that responds and has a working disk.
     fn is_available(&self, node: u64) -> bool {
-        node == self.me || self.responses.get(&node).is_some_and(|it| !it.is_stalled())
+        node == self.me
+            || self
+                .responses
+                .get(&node)
+                .is_some_and(|response| !response.is_stalled())
     }
 
     /// Returns the IDs of the groups that a peer leads and that are not at rest there.
     pub(super) fn awake_elsewhere(&self) -> Vec<u64> {
-        let reports = self.responses.values().flat_map(|it| &it.report);
-        reports.flat_map(|it| it.led.keys()).copied().collect()
+        self.responses
+            .values()
+            .filter_map(|response| response.report.as_ref())
+            .flat_map(|report| report.led.keys())
+            .copied()
+            .collect()
     }
 
     /// Assesses the groups in `samples`, which are sorted by name. Groups that are at rest are left
@@ -89,26 +97,32 @@ impl Assessor {
         now: Instant,
     ) -> Assessment {
         let grace = self.grace;
-        self.responses.retain(|_, it| now - it.received <= grace);
+        self.responses
+            .retain(|_, response| now - response.received <= grace);
+
         let mut result = Assessment::default();
         let mut tracks = std::mem::take(&mut self.tracks);
-        let first = match was_ready {
-            true => Condition::Serving,
-            false => Condition::Starting,
+        let initial_condition = if was_ready {
+            Condition::Serving
+        } else {
+            Condition::Starting
         };
         for sample in samples {
-            let (name, id) = (&sample.status.name, sample.status.id.get());
+            let name = &sample.status.name;
+            let id = sample.status.id.get();
             if let Some(error) = &sample.status.failure {
                 result.failed.insert(name.clone(), error.clone());
                 result.troubles.insert(id, Trouble::Failed);
                 pending.remove(name);
                 continue;
             }
-            let track = tracks.remove(&id);
-            let mut track = track.unwrap_or_else(|| match has_rested(name) {
-                true => QuorumTrack::after_rest(now.checked_sub(sample.dead_after), now),
-                false => QuorumTrack::new(first, now),
-            });
+            let mut track = match tracks.remove(&id) {
+                Some(track) => track,
+                None if has_rested(name) => {
+                    QuorumTrack::after_rest(now.checked_sub(sample.dead_after), now)
+                }
+                None => QuorumTrack::new(initial_condition, now),
+            };
             self.update(sample, &mut track, &mut result, now);
             self.classify(&sample.status, track.condition, &mut result);
             if matches!(track.condition, Condition::NoQuorum | Condition::CatchingUp) {
@@ -118,12 +132,16 @@ impl Assessor {
         }
         result.to_probe.remove(&self.me);
 
-        let elections = samples.iter().map(|sample| self.election_time(sample));
-        let patience = grace + elections.max().unwrap_or_default();
-        let since = &mut self.pending_since;
-        since.retain(|name, _| pending.contains_key(name));
+        let longest_election = samples
+            .iter()
+            .map(|sample| self.election_time(sample))
+            .max()
+            .unwrap_or_default();
+        let patience = grace + longest_election;
+        self.pending_since
+            .retain(|name, _| pending.contains_key(name));
         for (name, cause) in pending {
-            let since = *since.entry(name.clone()).or_insert(now);
+            let since = *self.pending_since.entry(name.clone()).or_insert(now);
             if !was_ready || now - since > patience {
                 result.starting.insert(name, cause);
             }
@@ -140,17 +158,28 @@ impl Assessor {
         now: Instant,
     ) {
         let status = &sample.status;
-        let reaches_majority =
-            !status.voters.is_empty() && is_quorum(&sample.voter_sets, |it| self.is_available(it));
-        let own = quorum_age(sample, reaches_majority).and_then(|age| now.checked_sub(age));
-        let committed = sample.committed;
-        let own = own.map(|at| Evidence { at, committed });
-        result.asleep += usize::from(sample.asleep);
-        if !sample.is_leader_at_rest() {
-            result.led.extend(own.map(|own| (status.id.get(), own)));
+        let reaches_majority = !status.voters.is_empty()
+            && is_quorum(&sample.voter_sets, |voter| self.is_available(voter));
+        let own = quorum_age(sample, reaches_majority)
+            .and_then(|age| now.checked_sub(age))
+            .map(|at| Evidence {
+                at,
+                committed: sample.committed,
+            });
+        if sample.asleep {
+            result.asleep += 1;
         }
-        let leaders = status.voters.iter().chain(&status.leader);
-        let reported = leaders.filter_map(|&it| self.responses.get(&it)?.evidence(it, status));
+        if let Some(own) = own
+            && !sample.is_leader_at_rest()
+        {
+            result.led.insert(status.id.get(), own);
+        }
+
+        let reported = status
+            .voters
+            .iter()
+            .chain(&status.leader)
+            .filter_map(|&peer| self.responses.get(&peer)?.evidence(peer, status));
         let renewal = match sample.has_leader {
             Some(_) => sample.dead_after,
             None => Duration::from_millis(sample.config.heartbeat_interval),
@@ -159,23 +188,29 @@ impl Assessor {
             evidence: reported
                 .chain(own)
                 .chain(self.at_rest(sample))
-                .max_by_key(|it| it.at),
+                .max_by_key(|evidence| evidence.at),
             applied: status.applied_index,
             // Evidence is renewed only by a heartbeat, and then has to reach the followers.
             grace: self.grace.max((renewal + PROBE_INTERVAL) * 2),
-            election: self.election_time(sample) * u32::from(reaches_majority),
+            election: if reaches_majority {
+                self.election_time(sample)
+            } else {
+                Duration::ZERO
+            },
         };
         track.update(&facts, now);
         // Use the configured grace period, because packet loss can make `facts.grace` several times as
         // long, and a stuck shard would count as served for twice that time.
-        let trouble = track.trouble(self.grace, now);
-        result
-            .troubles
-            .extend(trouble.map(|it| (status.id.get(), it)));
+        if let Some(trouble) = track.trouble(self.grace, now) {
+            result.troubles.insert(status.id.get(), trouble);
+        }
 
         result.to_probe.extend(status.leader);
-        let followers = sample.followers.iter().flatten();
-        result.to_probe.extend(followers.map(|it| it.node));
+        if let Some(followers) = &sample.followers {
+            result
+                .to_probe
+                .extend(followers.iter().map(|follower| follower.node));
+        }
         // The leader may be dead, so find out in time whether the others can elect a new one.
         if !track.has_evidence_within(facts.grace / 2, now) {
             result.to_probe.extend(&status.voters);
@@ -186,12 +221,11 @@ impl Assessor {
     /// group is at rest. The probes of adaptive timing confirm the leader instead.
     fn at_rest(&self, sample: &GroupSample) -> Option<Evidence> {
         let response = self.responses.get(&sample.status.leader?)?;
-        let is_listed = response
-            .report
-            .as_ref()?
-            .led
-            .contains_key(&sample.status.id.get());
-        (sample.has_leader == Some(true) && !is_listed).then_some(Evidence {
+        let report = response.report.as_ref()?;
+        if sample.has_leader != Some(true) || report.led.contains_key(&sample.status.id.get()) {
+            return None;
+        }
+        Some(Evidence {
             at: response.received,
             committed: sample.status.last_log_index,
         })
@@ -208,7 +242,10 @@ impl Assessor {
             Condition::CatchingUp => result.catching_up.push(name()),
             Condition::NoQuorum if !status.voters.is_empty() => {
                 result.no_quorum.push(name());
-                let unavailable = status.voters.iter().filter(|&&it| !self.is_available(it));
+                let unavailable = status
+                    .voters
+                    .iter()
+                    .filter(|&&voter| !self.is_available(voter));
                 result.unavailable.extend(unavailable);
             }
             // A replica without a membership has not joined its group yet.

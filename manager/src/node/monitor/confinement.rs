@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::assess::Assessment;
 use crate::observation::peers::{Table, Trouble, VoterState};
-use crate::{GroupName, GroupRecord, MetaState, NodeStanding};
+use crate::{GroupName, GroupRecord, MetaState};
 
 /// The facts about a node whose groups may be in trouble.
 #[derive(Clone, Copy)]
@@ -47,77 +47,100 @@ impl Situation<'_> {
             ..
         } = self;
         // A node that only this one cannot reach still serves the others.
-        let table = &self.table.clone().seen_by_peers();
-        let is_served = |name: &&GroupName| {
-            let record = cluster.groups.get(name);
-            record.is_none_or(|it| {
-                cluster.meta.as_ref() == Some(name) || self.is_served_elsewhere(table, it)
-            })
+        let table = self.table.clone().seen_by_peers();
+        let is_served = |name: &GroupName| match cluster.groups.get(name) {
+            Some(record) => cluster.is_meta_group(name) || self.is_served_elsewhere(&table, record),
+            None => true,
         };
+
         let unable = groups.failed.keys().chain(&groups.catching_up);
         let unopened = groups
             .starting
             .keys()
-            .filter(|it| self.has_failed_on(me, it));
+            .filter(|name| self.has_failed_on(me, name));
         let bypassed = unable
             .clone()
             .chain(unopened)
             .chain(self.outvoted)
-            .filter(is_served);
+            .filter(|name| is_served(name))
+            .cloned()
+            .collect();
+
         // An outvoted replica still votes, so the next node of a rolling restart need not wait for it.
         let absent = unable
             .chain(&groups.no_quorum)
             .chain(groups.starting.keys());
-        let (own, mut unserved): (BTreeSet<_>, _) = absent.partition(is_served);
-        let is_impaired = !own.is_empty() || !self.outvoted.is_empty();
+        let mut served_elsewhere = BTreeSet::new();
+        let mut unserved: BTreeSet<_> = groups.no_quorum.iter().collect();
+        for name in absent {
+            if is_served(name) {
+                served_elsewhere.insert(name);
+            } else {
+                unserved.insert(name);
+            }
+        }
 
-        unserved.extend(&groups.no_quorum);
-        let is_cut_off = cluster.meta.as_ref().is_none_or(|meta| own.contains(meta));
+        let is_impaired = !served_elsewhere.is_empty() || !self.outvoted.is_empty();
+        let is_cut_off = cluster
+            .meta
+            .as_ref()
+            .is_none_or(|meta| served_elsewhere.contains(meta));
+        // The meta group does not count, because it serves no clients.
         let serves_nothing = unserved.len() + 1 >= cluster.groups.len();
-        let is_starting = !self.has_served && !own.is_empty();
+        let is_starting = !self.has_served && !served_elsewhere.is_empty();
+        let is_unready =
+            is_cut_off || serves_nothing || is_starting || (is_impaired && self.is_spare());
         Verdict {
             is_impaired,
-            is_confined: !(is_cut_off
-                || serves_nothing
-                || is_starting
-                || is_impaired && self.is_spare()),
-            bypassed: bypassed.cloned().collect(),
+            is_confined: !is_unready,
+            bypassed,
         }
     }
 
     /// Returns whether a group has a working majority, and another voter that serves.
     fn is_served_elsewhere(self, table: &Table, group: &GroupRecord) -> bool {
         let verdict = table.judge(group.id, group.voters.iter().copied());
-        let mut others = verdict.serving().filter(|it| it.node != self.me);
-        others.any(|it| it.state == VoterState::Working) || !group.founded
+        let has_working_peer = verdict
+            .serving()
+            .any(|voter| voter.node != self.me && voter.state == VoterState::Working);
+        has_working_peer || !group.founded
     }
 
     /// Returns whether most members have no trouble of their own, and can take this node's requests.
     fn is_spare(self) -> bool {
-        let is_member = |&node: &u64| self.cluster.standing(node) == Some(NodeStanding::Member);
-        let members = self.cluster.nodes.keys().copied().filter(is_member);
+        let members = self
+            .cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|&node| self.cluster.is_full_member(node));
         let sound = members
             .clone()
-            .filter(|&it| it != self.me && self.table.is_sound(it));
+            .filter(|&node| node != self.me && self.table.is_sound(node));
         sound.count() * 2 > members.count()
     }
 
     fn has_failed_on(self, node: u64, group: &GroupName) -> bool {
-        let group = self.cluster.groups.get(group);
-        group.is_some_and(|it| self.table.trouble(node, it.id) == Some(Trouble::Failed))
+        self.cluster
+            .groups
+            .get(group)
+            .is_some_and(|record| self.table.trouble(node, record.id) == Some(Trouble::Failed))
     }
 
     /// Returns whether `group` has failed on another node too. The cause is then in the group's log,
     /// so a restart would not remove it.
     pub(super) fn has_failed_elsewhere(self, group: &GroupName) -> bool {
-        let mut others = self.cluster.holders(group).filter(|&it| it != self.me);
-        others.any(|it| self.has_failed_on(it, group))
+        self.cluster
+            .holders(group)
+            .any(|node| node != self.me && self.has_failed_on(node, group))
     }
 }
 
 /// The registered nodes to which some peer has no link, each with the time since which that is so.
 #[derive(Debug, Default)]
-pub(super) struct Missed(BTreeMap<u64, Instant>);
+pub(super) struct Missed {
+    since: BTreeMap<u64, Instant>,
+}
 
 impl Missed {
     /// Returns the nodes whose new groups a starting node need not wait for. A bootstrap node is never
@@ -132,17 +155,26 @@ impl Missed {
         now: Instant,
     ) -> BTreeSet<u64> {
         // With only the meta group, this node could serve nothing.
-        let serves = cluster.groups.values().filter(|it| it.founded).count() > 1;
-        let registered = cluster
-            .nodes
+        let serves = cluster
+            .groups
+            .values()
+            .filter(|group| group.founded)
+            .count()
+            > 1;
+        let mut missed = BTreeMap::new();
+        for (&node, entry) in &cluster.nodes {
+            if serves && entry.seated && table.is_reported_down(node) {
+                let since = self.since.get(&node).copied().unwrap_or(now);
+                missed.insert(node, since);
+            }
+        }
+        self.since = missed;
+
+        self.since
             .iter()
-            .filter(|it| it.1.seated)
-            .map(|it| *it.0);
-        let missed = registered.filter(|&node| serves && table.is_reported_down(node));
-        let since = |node| self.0.get(&node).copied().unwrap_or(now);
-        self.0 = missed.map(|node| (node, since(node))).collect();
-        let lasting = self.0.iter().filter(|it| now - *it.1 >= grace);
-        lasting.map(|it| *it.0).collect()
+            .filter(|&(_, &since)| now - since >= grace)
+            .map(|(&node, _)| node)
+            .collect()
     }
 }
 

@@ -30,8 +30,11 @@ impl HealthGauges {
         self.ready.set(u8::from(health.is_ready()));
         let without_leader = health.groups_without_leader.len();
         self.without_leader.set(without_leader as f64);
-        for (label, gauge) in Reason::LABELS.iter().zip(&self.reasons) {
-            let applies = health.reasons.iter().any(|it| it.label() == *label);
+        for (index, gauge) in self.reasons.iter().enumerate() {
+            let applies = health
+                .reasons
+                .iter()
+                .any(|reason| reason.kind_index() == index);
             gauge.set(u8::from(applies));
         }
     }
@@ -69,24 +72,26 @@ impl CopyGauges {
     }
 
     fn set(&self, copies: &[CopyProgress]) {
-        let copies = || copies.iter().filter(|it| it.stage == self.stage);
-        self.done
-            .set(copies().map(|it| it.bytes).sum::<u64>() as f64);
-        self.total
-            .set(copies().map(|it| it.total).sum::<u64>() as f64);
-        let remaining = copies().filter_map(CopyProgress::remaining).max();
+        let copies = copies.iter().filter(|copy| copy.stage == self.stage);
+        let done: u64 = copies.clone().map(|copy| copy.bytes).sum();
+        let total: u64 = copies.clone().map(|copy| copy.total).sum();
+        let remaining = copies.filter_map(CopyProgress::remaining).max();
+        self.done.set(done as f64);
+        self.total.set(total as f64);
         self.remaining.set(remaining.unwrap_or_default());
     }
 }
 
 impl DiskGauges {
     pub(super) fn new(disk: &DiskWatch) -> Self {
-        let labels = [("path", disk.path().display().to_string())];
-        let stages = CopyStage::ALL.iter();
+        let path = disk.path().display().to_string();
+        let copies = CopyStage::ALL
+            .iter()
+            .map(|&stage| CopyGauges::new(&path, stage))
+            .collect();
+        let labels = [("path", path)];
         Self {
-            copies: stages
-                .map(|&it| CopyGauges::new(&labels[0].1, it))
-                .collect(),
+            copies,
             free: metrics::gauge!("quicraft_disk_free_bytes", &labels),
             reserve: metrics::gauge!("quicraft_disk_reserve_bytes", &labels),
         }
@@ -94,7 +99,9 @@ impl DiskGauges {
 
     pub(super) fn set(&self, disk: &DiskWatch) {
         let copies = disk.copies();
-        self.copies.iter().for_each(|it| it.set(&copies));
+        for gauges in &self.copies {
+            gauges.set(&copies);
+        }
         if let Some(level) = disk.level() {
             self.free.set(level.free as f64);
             self.reserve.set(level.reserve as f64);

@@ -8,20 +8,22 @@ use quicraft_transport::{LinkState, NodeId};
 use tokio::time::Instant;
 
 use super::{Monitor, probe};
+use crate::MetaState;
 use crate::data::health::Reason;
 use crate::data::health::limits::LINK_WAIT_MAX;
 use crate::requests::control::{self, Links, halfway_to, method};
 use crate::requests::forward::reaches;
-use crate::{MetaState, NodeStanding};
 
 impl Monitor {
     /// Returns the reason for a starting node to stay unready, if it has no link to a member that may be
     /// running. Stopping the next node of a rolling restart could otherwise leave no connected majority.
     pub(super) fn awaited_link(&self, cluster: &MetaState) -> Option<Reason> {
         let local = self.local();
-        let nodes = cluster.nodes.keys().copied();
-        let mut members =
-            nodes.filter(|&node| cluster.standing(node) == Some(NodeStanding::Member));
+        let mut members = cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|&node| cluster.is_full_member(node));
         if self.started.elapsed() >= LINK_WAIT_MAX
             || !members.clone().any(|node| local.peers.reports_links(node))
         {
@@ -33,23 +35,24 @@ impl Monitor {
         };
         let node =
             members.find(|&node| !reaches(&local.transport, node) && may_be_running(node))?;
-        let detail = format!("there is no link to node {node} yet");
-        Some(Reason::Starting { detail })
+        Some(Reason::Starting {
+            detail: format!("there is no link to node {node} yet"),
+        })
     }
 
     /// Returns this node's links to the other nodes of its cluster.
     pub(crate) fn own_links(&self) -> Links {
-        let (state, transport) = (self.local().peers.cluster(), &self.local().transport);
-        let peers = state.admitted().flat_map(|it| NodeId::new(it.record.node));
-        let peers = peers.filter(|peer| peer.get() != self.me);
-        let links = peers.map(|peer| transport.peer(peer).status());
-        let needed = links.filter(|link| link.state != LinkState::Idle);
-        needed
-            .map(|it| {
-                (
-                    it.peer.get(),
-                    (it.state == LinkState::Up).then_some(it.since),
-                )
+        let cluster = self.local().peers.cluster();
+        let transport = &self.local().transport;
+        cluster
+            .admitted()
+            .filter_map(|entry| NodeId::new(entry.record.node).ok())
+            .filter(|peer| peer.get() != self.me)
+            .map(|peer| transport.peer(peer).status())
+            .filter(|link| link.state != LinkState::Idle)
+            .map(|link| {
+                let uptime = (link.state == LinkState::Up).then_some(link.since);
+                (link.peer.get(), uptime)
             })
             .collect()
     }
@@ -59,12 +62,18 @@ impl Monitor {
     /// Nodes notice the death of a peer at different times. Without the check, the node that
     /// notices first would conclude that only its own link has failed.
     pub(crate) async fn checked_links(&self, doubted: &BTreeSet<u64>, deadline: Instant) -> Links {
-        let (transport, deadline) = (&self.local().transport, halfway_to(deadline));
-        let checked = self.own_links().into_iter().map(|(peer, up)| async move {
-            let is_doubted = up.is_some() && doubted.contains(&peer);
-            let is_lost = is_doubted && probe::send(transport, peer, deadline).await.is_none();
-            (peer, up.filter(|_| !is_lost))
-        });
+        let transport = &self.local().transport;
+        let deadline = halfway_to(deadline);
+        let checked = self
+            .own_links()
+            .into_iter()
+            .map(|(peer, uptime)| async move {
+                let is_doubted = uptime.is_some() && doubted.contains(&peer);
+                if is_doubted && probe::send(transport, peer, deadline).await.is_none() {
+                    return (peer, None);
+                }
+                (peer, uptime)
+            });
         join_all(checked).await.into_iter().collect()
     }
 
@@ -75,14 +84,24 @@ impl Monitor {
         nodes: &BTreeSet<u64>,
         deadline: Instant,
     ) -> BTreeMap<u64, Links> {
-        let (local, own) = (self.local(), self.own_links());
+        let local = self.local();
+        let own = self.own_links();
         let deadline = control::at_most(halfway_to(deadline), local.config.ask_timeout);
-        let (up, down): (BTreeSet<u64>, _) = own.keys().partition(|it| own[it].is_some());
-        let asked = up.intersection(nodes).map(async |&node| {
-            let links = control::ask(&local.transport, node, method::LINKS, &down, deadline);
-            Some((node, links.await.ok()?))
-        });
-        let reports = join_all(Vec::from_iter(asked)).await.into_iter().flatten();
-        reports.chain([(self.me, own)]).collect()
+        let (up, down): (BTreeSet<u64>, BTreeSet<u64>) =
+            own.keys().partition(|peer| own[peer].is_some());
+
+        let requests: Vec<_> = up
+            .intersection(nodes)
+            .map(async |&node| {
+                let links = control::ask(&local.transport, node, method::LINKS, &down, deadline)
+                    .await
+                    .ok()?;
+                Some((node, links))
+            })
+            .collect();
+        let mut reports: BTreeMap<u64, Links> =
+            join_all(requests).await.into_iter().flatten().collect();
+        reports.insert(self.me, own);
+        reports
     }
 }

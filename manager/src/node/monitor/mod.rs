@@ -88,9 +88,29 @@ struct State {
     wrong_addresses: BTreeMap<u64, String>,
 }
 
+/// The results of earlier assessments that the next one depends on. See [`State`] for the fields.
+#[derive(Clone, Copy)]
+struct Previous {
+    formed_at: Option<Instant>,
+    was_ready: bool,
+    has_served: bool,
+    is_impaired: bool,
+}
+
+/// The reasons that an assessment collects before it locks the state.
+struct Gathered {
+    /// The reason why this node as a whole cannot serve.
+    of_node: Option<Reason>,
+    other_cluster: Option<Reason>,
+    restored: Option<Reason>,
+    awaited_link: Option<Reason>,
+    of_snapshots: Vec<Reason>,
+}
+
 impl Monitor {
     pub(crate) fn new(directory: Directory, clock: Arc<ClusterClock>) -> Self {
-        let (me, grace) = (directory.local.me(), directory.local.config.health_grace);
+        let me = directory.local.me();
+        let grace = directory.local.config.health_grace;
         Self {
             directory,
             clock,
@@ -135,11 +155,11 @@ impl Monitor {
     /// Returns this node's vitals, apart from the size of its data.
     pub(crate) fn vitals(&self) -> Vitals {
         let mut vitals = Vitals::new(&self.assess(), &self.local().transport);
-        let disks = &lock(&self.state).disks;
-        vitals.free_bytes = disks
+        vitals.free_bytes = lock(&self.state)
+            .disks
             .iter()
             .filter_map(DiskWatch::level)
-            .map(|it| it.free)
+            .map(|level| level.free)
             .min();
         vitals
     }
@@ -157,8 +177,10 @@ impl Monitor {
                     .await
                     .map(Vitals::from_text);
             }
-            let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline);
-            Vitals::decode(&reply.await.ok()?)
+            let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline)
+                .await
+                .ok()?;
+            Vitals::decode(&reply)
         })
     }
 
@@ -169,7 +191,8 @@ impl Monitor {
         nodes: impl IntoIterator<Item = u64>,
         deadline: Instant,
     ) -> Table {
-        let (local, peers, started) = (self.local(), nodes.into_iter(), Instant::now());
+        let local = self.local();
+        let started = Instant::now();
         let deadline = deadline.min(started + local.config.ask_timeout);
         let probe = async |peer| match probe::send(&local.transport, peer, deadline).await {
             Some(response) => self.record(peer, response),
@@ -177,7 +200,7 @@ impl Monitor {
             None if deadline <= started => {}
             None => local.peers.record_silence(peer),
         };
-        let peers = BTreeSet::from_iter(peers.filter(|&it| it != self.me));
+        let peers: BTreeSet<u64> = nodes.into_iter().filter(|&node| node != self.me).collect();
         join_all(peers.into_iter().map(probe)).await;
         local.peers.table()
     }
@@ -189,17 +212,21 @@ impl Monitor {
             return Ok(());
         }
         let voters = self.directory.voters_of(group);
-        let can_commit = || {
-            let id = self.directory.find(group).map_or(0, |it| it.id().get());
-            can_commit_without(&self.local().peers.table(), id, &voters, &low)
+        let Some(&node) = voters.iter().flatten().find(|node| low.contains(node)) else {
+            return Ok(());
         };
-        match voters.iter().flatten().find(|node| low.contains(node)) {
-            Some(&node) if !can_commit() => Err(LowDiskSpace {
-                group: group.clone(),
-                node: NodeAt::of(&self.local().transport, node),
-            }),
-            _ => Ok(()),
+
+        let id = self
+            .directory
+            .find(group)
+            .map_or(0, |client| client.id().get());
+        if can_commit_without(&self.local().peers.table(), id, &voters, &low) {
+            return Ok(());
         }
+        Err(LowDiskSpace {
+            group: group.clone(),
+            node: NodeAt::of(&self.local().transport, node),
+        })
     }
 
     /// While a disk is almost full, makes the local groups refuse entries if they can commit without
@@ -211,10 +238,12 @@ impl Monitor {
         if !is_almost_full && !was_almost_full {
             return;
         }
-        let (low, table) = (self.low_on_space(), self.local().peers.table());
+
+        let low = self.low_on_space();
+        let table = self.local().peers.table();
         let meta = self.directory.state().and_then(|state| state.meta.clone());
-        let mut groups = self.local().running();
-        groups.retain(|group| {
+        let mut spared = Vec::new();
+        for group in self.local().running() {
             // The meta group is small, and the node needs it to be replaced or removed.
             let is_meta = meta.as_ref() == Some(group.name());
             let voters = group.sample().voter_sets;
@@ -224,21 +253,26 @@ impl Monitor {
             if let Ok((_, client)) = self.local().hosted(group.name()) {
                 client.origin.set_spared(is_spared);
             }
-            is_spared
-        });
-        lock(&self.state).spared = groups.iter().map(|it| it.id().get()).collect();
+            if is_spared {
+                spared.push(group.id().get());
+            }
+        }
+        lock(&self.state).spared = spared;
     }
 
     /// Adds a disk. Returns `false` if the disk was already being watched.
     fn add_disk(&self, disk: &DiskWatch) -> bool {
-        let disks = &mut lock(&self.state).disks;
-        let is_new = !disks.iter().any(|known| known.is(disk));
-        disks.extend(is_new.then(|| disk.clone()));
-        is_new
+        let mut state = lock(&self.state);
+        if state.disks.iter().any(|known| known.is(disk)) {
+            return false;
+        }
+        state.disks.push(disk.clone());
+        true
     }
 
     fn record(&self, peer: u64, mut response: Response) {
-        let (disk, condition) = (response.disk(peer), take(&mut response.condition));
+        let disk = response.disk(peer);
+        let condition = take(&mut response.condition);
         self.local().peers.record(peer, disk, condition);
         let mut state = lock(&self.state);
         if !response.low_on_space().is_empty() {
@@ -262,10 +296,10 @@ impl Monitor {
 
     /// Returns the nodes that are known to be low on disk space.
     pub(crate) fn low_on_space(&self) -> BTreeSet<u64> {
-        match self.is_any_low.load(Ordering::Relaxed) {
-            true => lock(&self.state).low_on_space(self.me),
-            false => BTreeSet::new(),
+        if !self.is_any_low.load(Ordering::Relaxed) {
+            return BTreeSet::new();
         }
+        lock(&self.state).low_on_space(self.me)
     }
 
     /// Returns this node's response to a probe, based on the latest assessment.
@@ -276,12 +310,19 @@ impl Monitor {
             (id, (age, evidence.committed))
         });
         // Only first-hand reports are forwarded, so that an outdated report cannot circulate.
-        let responses = state.assessor.responses.iter();
-        let low = responses.filter(|(peer, it)| it.low_on_space().contains(peer));
-        let own = state.is_low().then_some(self.me);
+        let mut low_on_space: Vec<u64> = state
+            .assessor
+            .responses
+            .iter()
+            .filter(|(peer, response)| response.low_on_space().contains(peer))
+            .map(|(&peer, _)| peer)
+            .collect();
+        if state.is_low() {
+            low_on_space.push(self.me);
+        }
         PeerReport {
             led: led.collect(),
-            low_on_space: low.map(|(&peer, _)| peer).chain(own).collect(),
+            low_on_space,
             is_stalled: is_stalled(&state.health),
             concerns: state.health.concerns().map(Reason::to_string).collect(),
         }
@@ -301,96 +342,145 @@ impl Monitor {
 
     /// Builds a new report, and updates the gauges and the log from it.
     fn assess(&self) -> Health {
-        let (local, table) = (self.local(), &self.local().table);
+        let local = self.local();
+        let table = &local.table;
         // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
         let awake = lock(&self.state).assessor.awake_elsewhere();
-        let groups = table.active_and(awake.into_iter().map(GroupId::new));
-        let (formed_at, was_ready, has_served, was_impaired) = {
-            let it = lock(&self.state);
-            (it.formed_at, it.was_ready, it.has_served, it.is_impaired)
-        };
+        let replicas = table.active_and(awake.into_iter().map(GroupId::new));
+        let previous = lock(&self.state).previous();
         let cluster = self.directory.state();
-        let is_exempt = self.exempt_groups(cluster.as_deref(), has_served);
-        let has_clients = |it: &GroupSample| {
-            !is_exempt(&it.status.name) && !is_in_transit(cluster.as_deref(), self.me, it)
+        let is_exempt = self.exempt_groups(cluster.as_deref(), previous.has_served);
+        let has_clients = |sample: &GroupSample| {
+            !is_exempt(&sample.status.name) && !is_in_transit(cluster.as_deref(), self.me, sample)
         };
-        let samples = groups.into_iter().map(|group| group.sample());
-        let samples = samples.filter(|it| it.status.failure.is_some() || has_clients(it));
-        let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
+        let samples: Vec<_> = replicas
+            .into_iter()
+            .map(|replica| replica.sample())
+            .filter(|sample| sample.status.failure.is_some() || has_clients(sample))
+            .filter(|sample| !sample.closing)
+            .collect();
+
         let disks = lock(&self.state).disks.clone();
-        let (counts, of_snapshots) = (table.counts(), snapshots::reasons(local, &disks));
-        let (of_node, is_out) = self.reason_of_node(samples.len() + counts.resting);
-        let awaited_link = cluster.as_deref().filter(|_| !has_served);
-        let awaited_link = awaited_link.and_then(|cluster| self.awaited_link(cluster));
-        let progress = self.directory.cluster();
-        let other_cluster = progress.and_then(|progress| other_cluster::update(local, &progress));
-        let is_out = is_out || other_cluster.is_some();
-        let restored = self
+        let counts = table.counts();
+        let of_snapshots = snapshots::reasons(local, &disks);
+        let (of_node, is_node_out) = self.reason_of_node(samples.len() + counts.resting);
+        let awaited_link = match &cluster {
+            Some(cluster) if !previous.has_served => self.awaited_link(cluster),
+            _ => None,
+        };
+        let other_cluster = self
             .directory
             .cluster()
-            .filter(|progress| progress.restore.is_waiting());
-        let restored = restored.map(|_| Reason::Restored);
-        let interval = scan_interval(FORMATION_INTERVAL, counts.all);
-        let formed_at = formed_at.filter(|at| at.elapsed() < interval);
-        // One pending group that other nodes serve is enough to keep the node from becoming ready.
-        let is_brief = !was_ready && was_impaired;
-        let pending = match (&of_node, formed_at) {
-            (None, None) => pending_groups(&self.directory, &is_exempt, is_brief),
-            _ => BTreeMap::new(),
+            .and_then(|progress| other_cluster::update(local, &progress));
+        let is_out = is_node_out || other_cluster.is_some();
+        let gathered = Gathered {
+            of_node,
+            other_cluster,
+            restored: self.restored(),
+            awaited_link,
+            of_snapshots,
         };
-        let is_whole = of_node.is_none()
-            && other_cluster.is_none()
-            && awaited_link.is_none()
+
+        let interval = scan_interval(FORMATION_INTERVAL, counts.all);
+        let formed_at = previous.formed_at.filter(|at| at.elapsed() < interval);
+        // One pending group that other nodes serve is enough to keep the node from becoming ready.
+        let is_brief = !previous.was_ready && previous.is_impaired;
+        let pending = if gathered.of_node.is_none() && formed_at.is_none() {
+            pending_groups(&self.directory, &is_exempt, is_brief)
+        } else {
+            BTreeMap::new()
+        };
+        let may_confine = gathered.of_node.is_none()
+            && gathered.other_cluster.is_none()
+            && gathered.awaited_link.is_none()
             && (!is_brief || pending.is_empty());
+        let is_formed = gathered.of_node.is_none() && pending.is_empty();
+
         let mut state = lock(&self.state);
-        let is_formed = of_node.is_none() && pending.is_empty();
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
         state.current_until =
             Instant::now() + Scan::Status.pause(samples.len()).min(PROBE_INTERVAL);
-        let has_rested = |name: &GroupName| table.has_rested(name);
-        let assessor = &mut state.assessor;
-        assessor.group_count = counts.all;
-        let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
+        state.assessor.group_count = counts.all;
+        let mut groups = state.assessor.assess(
+            &samples,
+            pending,
+            previous.was_ready,
+            |name| table.has_rested(name),
+            Instant::now(),
+        );
         groups.asleep += counts.resting_led;
         groups.to_probe.extend(local.probed_peers());
 
-        let deadline = local.config.disk_deadline;
-        let of_disk = |disk| Reason::of_disk(disk, deadline);
-        let mut reasons: Vec<_> = state.disks.iter().flat_map(of_disk).collect();
-        let failure = local.transport.failed_task().cloned();
-        reasons.extend(failure.map(|failure| Reason::TaskFailed { failure }));
-        match of_node {
-            // The state of the groups is only a consequence of these reasons.
-            Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
-            of_node => {
-                reasons.extend(other_cluster.into_iter().chain(restored).chain(of_node));
-                reasons.extend(state.reasons_of(&groups, local, cluster.as_deref()));
-                let is_starting = reasons
-                    .iter()
-                    .any(|reason| matches!(reason, Reason::Starting { .. }));
-                reasons.extend(awaited_link.filter(|_| !is_starting));
-                reasons.extend(of_snapshots.chain(local.findings.reason()));
-                state.shortages.update_inodes(&disks);
-                reasons.extend(state.shortages.reasons().chain(state.wrong_address()));
-            }
-        }
-        reasons.extend(self.update_low_peers(&state));
-        reasons.extend(self.clock.reason());
-
         let mut health = Health {
-            reasons,
+            reasons: self.list_reasons(&mut state, gathered, &groups, cluster.as_deref(), &disks),
             groups_without_leader: groups.without_leader.clone(),
             ..Health::default()
         };
         if let Some(cluster) = &cluster {
             self.confine(&mut state, cluster, &groups, &mut health);
-            health.is_confined &= is_whole && !is_stalled(&health);
+            if !may_confine || is_stalled(&health) {
+                health.is_confined = false;
+            }
         }
+
         let disk = Disk::new(is_stalled(&health), state.is_low());
         let condition = state.condition(local, take(&mut groups.troubles), is_out);
         local.peers.record(self.me, disk, condition);
         state.publish(local, groups, &health);
         health
+    }
+
+    /// Returns the reason for a node that was restored, and still waits to catch up.
+    fn restored(&self) -> Option<Reason> {
+        let progress = self.directory.cluster()?;
+        progress.restore.is_waiting().then_some(Reason::Restored)
+    }
+
+    /// Returns all reasons of a report, in the order in which they are shown.
+    fn list_reasons(
+        &self,
+        state: &mut State,
+        gathered: Gathered,
+        groups: &Assessment,
+        cluster: Option<&MetaState>,
+        disks: &[DiskWatch],
+    ) -> Vec<Reason> {
+        let local = self.local();
+        let mut reasons = Vec::new();
+        for disk in &state.disks {
+            reasons.extend(Reason::of_disk(disk, local.config.disk_deadline));
+        }
+        if let Some(failure) = local.transport.failed_task() {
+            reasons.push(Reason::TaskFailed {
+                failure: failure.clone(),
+            });
+        }
+
+        match gathered.of_node {
+            // The state of the groups is only a consequence of these reasons.
+            Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
+            of_node => {
+                reasons.extend(gathered.other_cluster);
+                reasons.extend(gathered.restored);
+                reasons.extend(of_node);
+                reasons.extend(state.reasons_of(groups, local, cluster));
+                let is_starting = reasons
+                    .iter()
+                    .any(|reason| matches!(reason, Reason::Starting { .. }));
+                if !is_starting {
+                    reasons.extend(gathered.awaited_link);
+                }
+                reasons.extend(gathered.of_snapshots);
+                reasons.extend(local.findings.reason());
+                state.shortages.update_inodes(disks);
+                reasons.extend(state.shortages.reasons());
+                reasons.extend(state.wrong_address());
+            }
+        }
+
+        reasons.extend(self.update_low_peers(state));
+        reasons.extend(self.clock.reason());
+        reasons
     }
 
     /// Returns a test for the groups that do not affect this node's health.
@@ -402,23 +492,26 @@ impl Monitor {
         cluster: Option<&MetaState>,
         has_served: bool,
     ) -> impl Fn(&GroupName) -> bool {
-        let has_new = |cluster: &&MetaState| cluster.groups.values().any(|it| !it.founded);
-        let absent = match cluster.filter(|_| !has_served).filter(has_new) {
-            Some(cluster) => {
-                let (table, grace) = (self.local().peers.table(), self.local().config.health_grace);
-                let missed = &mut lock(&self.state).missed;
-                missed.update(cluster, &table, grace, Instant::now())
+        let absent = match cluster {
+            Some(cluster) if !has_served && cluster.groups.values().any(|group| !group.founded) => {
+                let table = self.local().peers.table();
+                let grace = self.local().config.health_grace;
+                lock(&self.state)
+                    .missed
+                    .update(cluster, &table, grace, Instant::now())
             }
-            None => {
+            _ => {
                 // Nodes are not watched meanwhile, so their grace period must start again.
                 lock(&self.state).missed = Missed::default();
                 BTreeSet::new()
             }
         };
         move |name| {
-            let group = cluster.and_then(|it| it.groups.get(name));
-            let new = group.filter(|it| !it.founded && it.founder != self.me);
-            new.is_some_and(|it| has_served || absent.contains(&it.founder))
+            let Some(group) = cluster.and_then(|cluster| cluster.groups.get(name)) else {
+                return false;
+            };
+            let awaits_other_node = !group.founded && group.founder != self.me;
+            awaits_other_node && (has_served || absent.contains(&group.founder))
         }
     }
 
@@ -429,8 +522,8 @@ impl Monitor {
             return (Some(Reason::Stopping), true);
         }
         let progress = self.directory.cluster();
-        let misfit = progress.as_ref().and_then(|it| it.misfit());
-        let is_out = misfit.is_some() || progress.is_some_and(|it| !it.is_running());
+        let misfit = progress.as_ref().and_then(|progress| progress.misfit());
+        let is_out = misfit.is_some() || progress.is_some_and(|progress| !progress.is_running());
         let misfit = misfit.map(|detail| Reason::Starting { detail });
         (membership(&self.directory, running).or(misfit), is_out)
     }
@@ -443,38 +536,38 @@ impl Monitor {
         groups: &Assessment,
         health: &mut Health,
     ) {
-        let mut verdict = Verdict::default();
-        let is_old = |name: &GroupName| !state.has_served || state.failed_at_start.contains(name);
         state.failed_at_start = groups
             .failed
             .keys()
-            .filter(|it| is_old(it))
+            .filter(|&name| !state.has_served || state.failed_at_start.contains(name))
             .cloned()
             .collect();
+
+        let mut verdict = Verdict::default();
         if !health.is_ready() {
-            let (me, table) = (self.me, &self.local().peers.table());
-            let outvoted = cluster
+            let table = self.local().peers.table();
+            let outvoted: Vec<_> = cluster
                 .groups
                 .iter()
-                .filter(|(_, group)| table.is_outvoted(me, group.id));
-            let (outvoted, has_served) = (
-                &Vec::from_iter(outvoted.map(|it| it.0.clone())),
-                state.has_served,
-            );
+                .filter(|(_, group)| table.is_outvoted(self.me, group.id))
+                .map(|(name, _)| name.clone())
+                .collect();
             let situation = Situation {
-                me,
+                me: self.me,
                 cluster,
-                table,
+                table: &table,
                 groups,
-                outvoted,
-                has_served,
+                outvoted: &outvoted,
+                has_served: state.has_served,
             };
-            let recurs =
-                |it| state.failed_at_start.contains(it) || situation.has_failed_elsewhere(it);
-            health.is_restart_futile = groups.failed.keys().all(recurs);
+            health.is_restart_futile = groups.failed.keys().all(|name| {
+                state.failed_at_start.contains(name) || situation.has_failed_elsewhere(name)
+            });
             verdict = situation.verdict();
         }
-        (state.is_impaired, health.is_confined) = (verdict.is_impaired, verdict.is_confined);
+
+        state.is_impaired = verdict.is_impaired;
+        health.is_confined = verdict.is_confined;
         if *self.bypassed.borrow() != verdict.bypassed {
             self.bypassed.send_replace(verdict.bypassed);
         }
@@ -484,12 +577,24 @@ impl Monitor {
     fn update_low_peers(&self, state: &State) -> Option<Reason> {
         let low = state.low_on_space(self.me);
         self.is_any_low.store(!low.is_empty(), Ordering::Relaxed);
-        let nodes: Vec<_> = low.into_iter().filter(|&it| it != self.me).collect();
-        (!nodes.is_empty()).then_some(Reason::PeersLowOnSpace { nodes })
+        let nodes: Vec<_> = low.into_iter().filter(|&node| node != self.me).collect();
+        if nodes.is_empty() {
+            return None;
+        }
+        Some(Reason::PeersLowOnSpace { nodes })
     }
 }
 
 impl State {
+    const fn previous(&self) -> Previous {
+        Previous {
+            formed_at: self.formed_at,
+            was_ready: self.was_ready,
+            has_served: self.has_served,
+            is_impaired: self.is_impaired,
+        }
+    }
+
     fn is_low(&self) -> bool {
         self.disks.iter().any(DiskWatch::is_low)
     }
@@ -501,23 +606,29 @@ impl State {
         mut troubles: BTreeMap<u64, Trouble>,
         is_out: bool,
     ) -> Condition {
-        let outvoted = local
-            .findings
-            .own_doubts()
-            .into_iter()
-            .filter(|&(_, doubt)| doubt == Doubt::Outvoted)
-            .map(|(id, _)| (id, Trouble::Outvoted));
-        for (id, trouble) in outvoted.chain(self.spared.iter().map(|&id| (id, Trouble::Full))) {
+        let mut add_trouble = |id: u64, trouble: Trouble| {
             let worst = troubles.entry(id).or_insert(trouble);
             *worst = trouble.max(*worst);
+        };
+        for (id, doubt) in local.findings.own_doubts() {
+            if doubt == Doubt::Outvoted {
+                add_trouble(id, Trouble::Outvoted);
+            }
         }
-        let levels = self.disks.iter().filter_map(DiskWatch::level);
+        for &id in &self.spared {
+            add_trouble(id, Trouble::Full);
+        }
+
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let room = self
+            .disks
+            .iter()
+            .filter_map(DiskWatch::level)
+            .map(|level| signed(level.free) - signed(level.needed(true)))
+            .min();
         Condition {
             is_out,
-            room: levels
-                .map(|it| signed(it.free) - signed(it.needed(true)))
-                .min(),
+            room,
             troubles,
             is_impaired: self.is_impaired,
             copies: self.disks.iter().flat_map(DiskWatch::copies).collect(),
@@ -526,10 +637,18 @@ impl State {
     }
 
     fn low_on_space(&self, me: u64) -> BTreeSet<u64> {
-        let reported = self.assessor.responses.values();
-        let reported = reported.flat_map(Response::low_on_space).copied();
-        let peers = reported.filter(|&node| node != me);
-        peers.chain(self.is_low().then_some(me)).collect()
+        let mut low: BTreeSet<u64> = self
+            .assessor
+            .responses
+            .values()
+            .flat_map(Response::low_on_space)
+            .copied()
+            .filter(|&node| node != me)
+            .collect();
+        if self.is_low() {
+            low.insert(me);
+        }
+        low
     }
 
     fn wrong_address(&self) -> Option<Reason> {
@@ -545,12 +664,13 @@ impl State {
         local: &LocalGroups,
         cluster: Option<&MetaState>,
     ) -> Vec<Reason> {
-        let transport = &local.transport;
         let mut reasons = Vec::new();
+
         let (contradicted, failed): (Vec<_>, Vec<_>) =
             groups.failed.keys().cloned().partition(|name| {
-                let hosted = local.hosted(name);
-                hosted.is_ok_and(|(_, client)| client.origin.is_contradicted())
+                local
+                    .hosted(name)
+                    .is_ok_and(|(_, client)| client.origin.is_contradicted())
             });
         if !contradicted.is_empty() {
             reasons.push(Reason::Contradicted {
@@ -563,20 +683,31 @@ impl State {
                 error: error.clone(),
             });
         }
+
         if !groups.no_quorum.is_empty() {
-            let cause = |&node: &u64| match self.assessor.responses.contains_key(&node) {
-                true => (node, "its disk is stalled".to_owned()),
-                false => (node, link_problem(transport, node)),
+            let cause = |node: u64| {
+                // A node that responds is unavailable only if its disk is stalled.
+                if self.assessor.responses.contains_key(&node) {
+                    "its disk is stalled".to_owned()
+                } else {
+                    link_problem(&local.transport, node)
+                }
             };
             reasons.push(Reason::NoQuorum {
                 groups: groups.no_quorum.clone(),
-                unavailable: groups.unavailable.iter().map(cause).collect(),
+                unavailable: groups
+                    .unavailable
+                    .iter()
+                    .map(|&node| (node, cause(node)))
+                    .collect(),
             });
         }
         if !groups.catching_up.is_empty() {
-            let groups = groups.catching_up.clone();
-            reasons.push(Reason::CatchingUp { groups });
+            reasons.push(Reason::CatchingUp {
+                groups: groups.catching_up.clone(),
+            });
         }
+
         let (unopened, starting): (Vec<_>, Vec<_>) =
             groups.starting.iter().partition(|(name, _)| {
                 let record = cluster.and_then(|cluster| cluster.groups.get(name));
@@ -589,8 +720,9 @@ impl State {
             });
         }
         if let Some((group, cause)) = starting.first() {
-            let detail = format!("group {group}: {cause}");
-            reasons.push(Reason::Starting { detail });
+            reasons.push(Reason::Starting {
+                detail: format!("group {group}: {cause}"),
+            });
         }
         reasons
     }
@@ -600,15 +732,20 @@ impl State {
         self.gauges.set(health, groups.asleep);
         // A node that is starting quotes the errors of its own requests, so those must not quote it.
         local.concerns.set(health.concerns().cloned().collect());
-        let labels = |health: &Health| health.concerns().map(Reason::label).collect::<Vec<_>>();
+
+        let kinds = health.concerns().map(Reason::kind_index);
+        let previous_kinds = self.health.concerns().map(Reason::kind_index);
         let is_stopping = health.reasons.contains(&Reason::Stopping);
-        if labels(health) != labels(&self.health) && !is_stopping {
-            let reasons = health.concerns().cloned().collect();
-            local.raise(Event::HealthChanged { reasons });
+        if kinds.ne(previous_kinds) && !is_stopping {
+            local.raise(Event::HealthChanged {
+                reasons: health.concerns().cloned().collect(),
+            });
         }
+
         self.was_ready = health.is_ready();
         self.has_served |= self.was_ready;
-        (self.groups, self.health) = (groups, health.clone());
+        self.groups = groups;
+        self.health = health.clone();
     }
 }
 
@@ -619,8 +756,11 @@ fn can_commit_without(
     voters: &[BTreeSet<u64>],
     low: &BTreeSet<u64>,
 ) -> bool {
-    let mut verdicts = voters.iter().map(|it| table.judge(id, it.iter().copied()));
-    verdicts.all(|it| it.can_commit_without(&|node| low.contains(&node)))
+    voters.iter().all(|set| {
+        table
+            .judge(id, set.iter().copied())
+            .can_commit_without(&|node| low.contains(&node))
+    })
 }
 
 /// Returns whether less than half of the reserve is left. Until then, a node that is low on space
@@ -632,14 +772,21 @@ fn is_almost_full(disk: &DiskWatch) -> bool {
 /// Returns whether rebalancing is moving the replica in `sample` to the node `me`, or has moved it
 /// away. No client depends on such a replica, so it must not take the node out of service.
 fn is_in_transit(state: Option<&MetaState>, me: u64, sample: &GroupSample) -> bool {
-    let (name, is_leader) = (&sample.status.name, sample.followers.is_some());
-    let state = state.filter(|state| state.replication_factor(name).is_some());
-    !is_leader && state.is_some_and(|state| state.holders(name).all(|it| it != me))
+    let Some(state) = state else {
+        return false;
+    };
+    let name = &sample.status.name;
+    let is_leader = sample.followers.is_some();
+    !is_leader
+        && state.replication_factor(name).is_some()
+        && state.holders(name).all(|holder| holder != me)
 }
 
 fn is_stalled(health: &Health) -> bool {
-    let mut reasons = health.reasons.iter();
-    reasons.any(|reason| matches!(reason, Reason::DiskStalled { .. }))
+    health
+        .reasons
+        .iter()
+        .any(|reason| matches!(reason, Reason::DiskStalled { .. }))
 }
 
 /// Returns the reason why this node as a whole cannot serve, if there is one. `running` is the number
@@ -648,17 +795,23 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
     let starting = |detail: String| Reason::Starting { detail };
     let excluded = |detail: String| Reason::Excluded { detail };
     let Some(cluster) = directory.cluster() else {
-        return (running == 0).then(|| starting("no group is running".to_owned()));
+        if running > 0 {
+            return None;
+        }
+        return Some(starting("no group is running".to_owned()));
     };
-    let (me, state) = (directory.local.me(), cluster.meta.state());
+    let me = directory.local.me();
+    let state = cluster.meta.state();
     match (cluster.node_state(&state, me), state.standing(me)) {
         (FormationState::Failed(cause), _) => Some(excluded(cause)),
         (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
         (_, Some(NodeStanding::Leaving)) => Some(excluded("it is being removed".to_owned())),
         (FormationState::Pending(cause), _) => {
-            let peers = cluster.awaited_peers().into_iter();
-            let peers = peers.map(|(node, why)| format!("; node {node}: {why}"));
-            Some(starting(peers.fold(cause, |all, peer| all + &peer)))
+            let mut parts = vec![cause];
+            for (node, reason) in cluster.awaited_peers() {
+                parts.push(format!("node {node}: {reason}"));
+            }
+            Some(starting(parts.join("; ")))
         }
         (FormationState::Done, _) => None,
     }
@@ -675,16 +828,17 @@ fn pending_groups(
         return BTreeMap::new();
     };
     let state = cluster.meta.state();
-    let groups = cluster
-        .group_states(&state)
-        .filter(|(name, _)| !is_exempt(name));
-    let pending = groups.filter_map(|(name, state)| match state {
-        FormationState::Done => None,
-        FormationState::Pending(cause) | FormationState::Failed(cause) => {
-            Some((name.clone(), cause))
+    let mut pending = BTreeMap::new();
+    for (name, formation) in cluster.group_states(&state) {
+        if is_exempt(name) {
+            continue;
         }
-    });
+        if let FormationState::Pending(cause) | FormationState::Failed(cause) = formation {
+            pending.insert(name.clone(), cause);
+            if is_brief {
+                break;
+            }
+        }
+    }
     pending
-        .take(if is_brief { 1 } else { usize::MAX })
-        .collect()
 }

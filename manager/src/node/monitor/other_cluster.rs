@@ -29,16 +29,21 @@ pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> 
     // The other cluster may have replaced some of the configured members. If it has none of them, its nodes
     // are more likely former members that a recovery has left behind.
     let other_uid = *transport.expected_by().borrow();
-    let has_foreign_member = || peers.iter().any(|&peer| is_foreign(transport, peer));
-    if let Some(uid) = other_uid.filter(|_| has_foreign_member()) {
+    if let Some(uid) = other_uid
+        && peers.iter().any(|&peer| is_foreign(transport, peer))
+    {
         peers.extend(transport.expected_by_nodes(uid));
     }
-    let foreign = peers
+
+    let nodes: Vec<_> = peers
         .into_iter()
-        .filter(|&peer| is_foreign(transport, peer));
-    let nodes: Vec<_> = foreign.map(NodeId::get).collect();
-    let members = transport.roster().members().into_iter();
-    let linked: Vec<_> = members
+        .filter(|&peer| is_foreign(transport, peer))
+        .map(NodeId::get)
+        .collect();
+    let linked: Vec<_> = transport
+        .roster()
+        .members()
+        .into_iter()
         .filter(|&peer| transport.peer(peer).is_linked())
         .map(NodeId::get)
         .collect();
@@ -53,8 +58,10 @@ pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> 
 pub(crate) fn is_possible(transport: &TransportHandle, cluster: &Progress) -> bool {
     let state = cluster.meta.state();
     let registered = || {
-        let entries = state.admitted().filter(|entry| entry.seated);
-        entries.map(|entry| entry.record.node)
+        state
+            .admitted()
+            .filter(|entry| entry.seated)
+            .map(|entry| entry.record.node)
     };
     let unknown = configured_peers(transport, cluster).filter(|&peer| {
         !transport.peer(peer).is_linked() && registered().all(|node| node != peer.get())
@@ -66,9 +73,11 @@ fn configured_peers(
     transport: &TransportHandle,
     cluster: &Progress,
 ) -> impl Iterator<Item = NodeId> {
-    let configured = cluster.configured.iter();
-    let ids = configured.filter_map(|&node| NodeId::new(node).ok());
-    ids.filter(|&node| node != transport.node_id())
+    cluster
+        .configured
+        .iter()
+        .filter_map(|&node| NodeId::new(node).ok())
+        .filter(|&node| node != transport.node_id())
 }
 
 /// Returns whether `count` nodes are most of the configured members and the nodes in `own` together.
@@ -93,5 +102,7 @@ fn is_foreign(transport: &TransportHandle, node: NodeId) -> bool {
         .last_refusal
         .filter(|refusal| refusal.reason == CloseCode::WrongCluster.label())
         .map(|refusal| refusal.at);
-    dialled.max(refused) > status.last_close.map(|close| close.at)
+    let last_foreign_contact = dialled.max(refused);
+    let last_link_closed = status.last_close.map(|close| close.at);
+    last_foreign_contact > last_link_closed
 }

@@ -58,7 +58,9 @@ impl Response {
     pub(super) fn evidence(&self, peer: u64, group: &GroupStatus) -> Option<Evidence> {
         let (age, committed) = match &self.report {
             Some(report) => *report.led.get(&group.id.get())?,
-            None => (group.leader == Some(peer)).then_some((0, None))?,
+            // A leader that cannot report its quorums is trusted for as long as it responds.
+            None if group.leader == Some(peer) => (0, None),
+            None => return None,
         };
         let age = Duration::from_millis(age.into());
         let at = self.received.checked_sub(age)?;
@@ -66,11 +68,13 @@ impl Response {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.report.as_ref().is_some_and(|it| it.is_stalled)
+        self.report.as_ref().is_some_and(|report| report.is_stalled)
     }
 
     pub(super) fn low_on_space(&self) -> &[u64] {
-        self.report.as_ref().map_or(&[], |it| &it.low_on_space)
+        self.report
+            .as_ref()
+            .map_or(&[], |report| &report.low_on_space)
     }
 }
 
@@ -97,7 +101,8 @@ pub(super) async fn send(
     }
     match ask(transport, peer, method::HEALTH, &(), deadline).await {
         Ok(report) => Some(Response::new(Some(report))),
-        Err(error) => is_unknown_method(&*error).then(|| Response::new(None)),
+        Err(error) if is_unknown_method(&*error) => Some(Response::new(None)),
+        Err(_) => None,
     }
 }
 
@@ -117,7 +122,10 @@ fn decode_condition(reply: &[u8], has_doubts: bool) -> Result<(PeerReport, Condi
 }
 
 fn is_unknown_method(error: &(dyn Error + 'static)) -> bool {
-    matches!(error.downcast_ref(), Some(CallError::Refused { refusal, .. }) if refusal.code == RefusalCode::UnknownMethod)
+    match error.downcast_ref() {
+        Some(CallError::Refused { refusal, .. }) => refusal.code == RefusalCode::UnknownMethod,
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use crate::observation::peers::Trouble;
 ///
 /// `reaches_majority` is whether a majority of the voters has responded to recent health probes.
 pub(super) fn quorum_age(sample: &GroupSample, reaches_majority: bool) -> Option<Duration> {
-    let acknowledged = sample.followers.as_ref().and(sample.status.since_quorum)?;
+    // Only a leader has followers.
+    sample.followers.as_ref()?;
+    let acknowledged = sample.status.since_quorum?;
     // Without heartbeats, an idle group is not acknowledged again.
     let is_quiet = !sample.config.enable_heartbeat && reaches_majority;
     Some(if is_quiet {
@@ -89,20 +91,28 @@ impl QuorumTrack {
 
     /// Returns how badly the replica lags in applying entries, if it does.
     pub(super) fn trouble(&self, grace: Duration, now: Instant) -> Option<Trouble> {
-        let (_, since) = self
-            .target
-            .filter(|_| self.condition == Condition::CatchingUp)?;
-        Some(match now - since > grace * 2 {
-            true => Trouble::Stuck,
-            false => Trouble::Behind,
-        })
+        if self.condition != Condition::CatchingUp {
+            return None;
+        }
+        let (_, since) = self.target?;
+        if now - since > grace * 2 {
+            Some(Trouble::Stuck)
+        } else {
+            Some(Trouble::Behind)
+        }
     }
 
     pub(super) fn update(&mut self, facts: &Facts, now: Instant) {
-        self.quorum_at = self.quorum_at.max(facts.evidence.map(|it| it.at));
-        if now - self.quorum_at.unwrap_or(self.first_seen) > facts.grace + facts.election {
-            (self.condition, self.target) = (Condition::NoQuorum, None);
-        } else if let Some(evidence) = facts.evidence.filter(|it| now - it.at <= facts.grace) {
+        self.quorum_at = self
+            .quorum_at
+            .max(facts.evidence.map(|evidence| evidence.at));
+        let without_quorum_for = now - self.quorum_at.unwrap_or(self.first_seen);
+        if without_quorum_for > facts.grace + facts.election {
+            self.condition = Condition::NoQuorum;
+            self.target = None;
+        } else if let Some(evidence) = facts.evidence
+            && now - evidence.at <= facts.grace
+        {
             self.follow(evidence.committed, facts, now);
         }
     }
@@ -111,13 +121,21 @@ impl QuorumTrack {
     fn follow(&mut self, committed: Option<u64>, facts: &Facts, now: Instant) {
         // Under load, a healthy node is always a little behind. What counts is how long it takes to
         // reach a given index.
-        if let Some((_, since)) = self.target.take_if(|it| facts.applied >= Some(it.0))
-            && now - since <= facts.grace / 2
+        if let Some((index, since)) = self.target
+            && facts.applied >= Some(index)
         {
-            self.condition = Condition::Serving;
+            self.target = None;
+            if now - since <= facts.grace / 2 {
+                self.condition = Condition::Serving;
+            }
         }
-        let next = committed.filter(|&index| facts.applied < Some(index));
-        self.target = self.target.or_else(|| next.map(|index| (index, now)));
+        if self.target.is_none()
+            && let Some(index) = committed
+            && facts.applied < Some(index)
+        {
+            self.target = Some((index, now));
+        }
+
         match self.target {
             None => self.condition = Condition::Serving,
             Some((_, since))

@@ -45,8 +45,9 @@ impl Shortages {
     }
 
     pub(super) fn reasons(&self) -> impl Iterator<Item = Reason> {
-        let low = self.low.iter();
-        low.map(|(&resource, &usage)| Reason::LowResource { resource, usage })
+        self.low
+            .iter()
+            .map(|(&resource, &usage)| Reason::LowResource { resource, usage })
     }
 }
 
@@ -67,18 +68,29 @@ pub(crate) async fn measure_process(monitor: Weak<Monitor>) {
         let Some(monitor) = monitor.upgrade() else {
             return;
         };
-        let disks = lock(&monitor.state).disks.clone();
-        let for_snapshots: u64 = disks.iter().map(DiskWatch::memory_for_snapshots).sum();
-        {
-            let shortages = &mut lock(&monitor.state).shortages;
-            let memory = used.zip(shortages.memory_limit.or(limit));
-            // A snapshot takes two more copies of a state, which cannot be larger than the process.
-            let needed = |used: u64| used.saturating_add(for_snapshots.min(used.saturating_mul(2)));
-            let memory = memory.map(|(used, limit)| Usage::new(needed(used), limit));
-            shortages.update(Resource::Memory, memory);
-            shortages.update(Resource::Descriptors, descriptors);
-        }
+        record_process(&monitor, used, limit, descriptors);
         drop(monitor);
         sleep(RESOURCE_INTERVAL).await;
     }
+}
+
+/// Records the memory that the process has `used`, its `limit`, and its file descriptors.
+fn record_process(
+    monitor: &Monitor,
+    used: Option<u64>,
+    limit: Option<u64>,
+    descriptors: Option<Usage>,
+) {
+    let disks = lock(&monitor.state).disks.clone();
+    let for_snapshots: u64 = disks.iter().map(DiskWatch::memory_for_snapshots).sum();
+
+    let mut state = lock(&monitor.state);
+    let limit = state.shortages.memory_limit.or(limit);
+    let memory = used.zip(limit).map(|(used, limit)| {
+        // A snapshot takes two more copies of a state, which cannot be larger than the process.
+        let needed = used.saturating_add(for_snapshots.min(used.saturating_mul(2)));
+        Usage::new(needed, limit)
+    });
+    state.shortages.update(Resource::Memory, memory);
+    state.shortages.update(Resource::Descriptors, descriptors);
 }

@@ -20,7 +20,8 @@ use crate::requests::forward::reaches;
 pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut probes = FuturesUnordered::new();
+    let mut probed = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
@@ -35,9 +36,11 @@ pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
                 let Some(monitor) = monitor.upgrade() else { return };
                 monitor.spare_disk();
                 drop(monitor.assess());
-                let peers = monitor.peers_to_probe().into_iter();
-                let peers = peers.filter(|&peer| probed.insert(peer));
-                probes.extend(peers.map(|peer| probe(&monitor, peer)));
+                for peer in monitor.peers_to_probe() {
+                    if probed.insert(peer) {
+                        probes.push(probe(&monitor, peer));
+                    }
+                }
             }
         }
     }
@@ -66,17 +69,24 @@ pub(crate) fn watch_disk(monitor: &Arc<Monitor>, disk: &DiskWatch) {
 
 /// Measures the free space of `disk`, more often as it approaches the reserve.
 async fn measure_space(monitor: Weak<Monitor>, disk: DiskWatch) {
-    let (gauges, mut has_warned) = (DiskGauges::new(&disk), false);
-    let reserve = |monitor: Arc<Monitor>| monitor.local().config.disk_reserve_bytes;
-    while let Some(reserve) = monitor.upgrade().map(reserve) {
+    let gauges = DiskGauges::new(&disk);
+    let mut has_warned = false;
+    while let Some(reserve) = monitor
+        .upgrade()
+        .map(|monitor| monitor.local().config.disk_reserve_bytes)
+    {
         let was_low = disk.is_low();
         let measured = disk.update(reserve).await;
         gauges.set(&disk);
-        if disk.is_low() != was_low {
-            // Writes must stop now, rather than after the next periodic assessment.
-            drop(monitor.upgrade().map(|monitor| monitor.assess()));
+        // Writes must stop now, rather than after the next periodic assessment.
+        if disk.is_low() != was_low
+            && let Some(monitor) = monitor.upgrade()
+        {
+            drop(monitor.assess());
         }
-        if let (Err(error), false) = (&measured, has_warned) {
+        if let Err(error) = &measured
+            && !has_warned
+        {
             tracing::warn!(
                 target: "quicraft::cluster", path = %disk.path().display(), %error,
                 "cannot measure the free disk space, so a full disk will not be detected"

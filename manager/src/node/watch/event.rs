@@ -245,39 +245,49 @@ impl Event {
         )
     }
 
-    /// Returns the level at which to log the event, and a flag that selects the log target: `true`
-    /// for `quicraft::raft`, and `false` for `quicraft::cluster`.
-    const fn line(&self) -> (Level, bool) {
+    /// Returns the level at which to log the event, and the log target.
+    const fn log_level_and_target(&self) -> (Level, LogTarget) {
         match self {
             // These need an operator's immediate attention.
-            Self::GroupFailed { .. } => (Level::ERROR, true),
+            Self::GroupFailed { .. } => (Level::ERROR, LogTarget::Raft),
             Self::FormationProgress {
                 stage: FormationStage::Failed,
                 ..
-            } => (Level::ERROR, false),
+            } => (Level::ERROR, LogTarget::Cluster),
             // These need an operator's attention.
-            Self::PeerDead { .. } | Self::TimingUnsafe { .. } => (Level::WARN, true),
-            Self::RemovedFromCluster => (Level::WARN, false),
-            Self::HealthChanged { reasons } if !reasons.is_empty() => (Level::WARN, false),
+            Self::PeerDead { .. } | Self::TimingUnsafe { .. } => (Level::WARN, LogTarget::Raft),
+            Self::RemovedFromCluster => (Level::WARN, LogTarget::Cluster),
+            Self::HealthChanged { reasons } if !reasons.is_empty() => {
+                (Level::WARN, LogTarget::Cluster)
+            }
             // These are rare, and useful in every log.
             Self::MembershipChanged { .. } | Self::PeerAlive { .. } | Self::TimingSafe { .. } => {
-                (Level::INFO, true)
+                (Level::INFO, LogTarget::Raft)
             }
             Self::FormationProgress { .. }
             | Self::ClusterReleaseChanged { .. }
             | Self::HealthChanged { .. }
             | Self::StandingChanged { .. }
             | Self::NodeAdded { .. }
-            | Self::NodeRemoved { .. } => (Level::INFO, false),
+            | Self::NodeRemoved { .. } => (Level::INFO, LogTarget::Cluster),
             // These occur once per group, so they can be very frequent.
             Self::LeaderChanged { .. }
             | Self::ElectionStarted { .. }
-            | Self::ElectionLost { .. } => (Level::DEBUG, true),
+            | Self::ElectionLost { .. } => (Level::DEBUG, LogTarget::Raft),
             Self::GroupOpened { .. } | Self::GroupClosed { .. } | Self::StepTaken { .. } => {
-                (Level::DEBUG, false)
+                (Level::DEBUG, LogTarget::Cluster)
             }
         }
     }
+}
+
+/// The target of an event's log line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogTarget {
+    /// `quicraft::raft`
+    Raft,
+    /// `quicraft::cluster`
+    Cluster,
 }
 
 /// Publishes events to the log, the metrics and all subscribers. Clones share the same subscribers.
@@ -318,21 +328,25 @@ impl Events {
     }
 
     fn log(&self, event: &Event) {
-        let (node, name) = (self.node.get(), event.name());
-        let (group, peer) = (event.group().map(display), event.peer());
-        let (mut level, is_of_raft) = event.line();
+        let node = self.node.get();
+        let name = event.name();
+        let group = event.group().map(display);
+        let peer = event.peer();
+        let (mut level, target) = event.log_level_and_target();
         let mut suppressed = None;
         if event.occurs_per_group() {
             match self.group_lines.admit(self.created.elapsed().as_secs()) {
-                Some(count) => suppressed = (count > 0).then_some(count),
+                Some(0) => {}
+                Some(count) => suppressed = Some(count),
                 None => level = Level::DEBUG,
             }
         }
+
         let message = EventMessage(event);
         // This is a macro because a log line's level and target must be constant at the call site.
         macro_rules! line {
             ($level:ident) => {
-                if is_of_raft {
+                if target == LogTarget::Raft {
                     tracing::$level!(target: "quicraft::raft", node, peer, group, event = name, suppressed, "{message}");
                 } else {
                     tracing::$level!(target: "quicraft::cluster", node, peer, group, event = name, suppressed, "{message}");
@@ -358,7 +372,8 @@ impl fmt::Display for EventMessage<'_> {
             Event::GroupClosed { .. } => f.write_str("group shut down"),
             Event::GroupFailed { reason, .. } => write!(f, "group failed: {reason}"),
             Event::LeaderChanged { from, to, term, .. } => {
-                let (from, to) = (or_unknown(*from), or_unknown(*to));
+                let from = or_unknown(*from);
+                let to = or_unknown(*to);
                 write!(f, "leader changed from {from} to {to} in term {term}")
             }
             Event::ElectionStarted { term, .. } => write!(f, "election started in term {term}"),
@@ -413,7 +428,8 @@ impl fmt::Display for EventMessage<'_> {
                 write!(f, "this node is unhealthy: {}", reasons.join("; and "))
             }
             Event::ClusterReleaseChanged { from, to } => {
-                let (from, to) = (or_unknown(*from), or_unknown(*to));
+                let from = or_unknown(*from);
+                let to = or_unknown(*to);
                 write!(
                     f,
                     "lowest release in the cluster changed from {from} to {to}"

@@ -47,20 +47,28 @@ pub struct FormationReport {
 impl FormationReport {
     /// Returns whether every node and every group is ready.
     pub fn is_done(&self) -> bool {
-        let mut states = self.nodes.values().chain(self.groups.values());
-        self.uid.is_some() && states.all(|state| *state == FormationState::Done)
+        self.uid.is_some() && self.states().all(|state| *state == FormationState::Done)
+    }
+
+    /// Returns the states of all nodes and groups.
+    fn states(&self) -> impl Iterator<Item = &FormationState> {
+        self.nodes.values().chain(self.groups.values())
     }
 
     /// Returns the nodes and groups that are not ready, each with the reason.
     pub(crate) fn pending(&self) -> BTreeMap<String, String> {
-        let nodes = self.nodes.iter();
-        let nodes = nodes.map(|(node, state)| (format!("node {node}"), state));
-        let groups = self.groups.iter();
-        let groups = groups.map(|(group, state)| (format!("group {group}"), state));
-        let open = nodes
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|(node, state)| (format!("node {node}"), state));
+        let groups = self
+            .groups
+            .iter()
+            .map(|(group, state)| (format!("group {group}"), state));
+        nodes
             .chain(groups)
-            .filter(|(_, state)| **state != FormationState::Done);
-        open.map(|(what, state)| (what, state.to_string()))
+            .filter(|(_, state)| **state != FormationState::Done)
+            .map(|(subject, state)| (subject, state.to_string()))
             .collect()
     }
 }
@@ -104,8 +112,10 @@ impl FormationStage {
     }
 
     fn of(report: &FormationReport) -> Self {
-        let mut states = report.nodes.values().chain(report.groups.values());
-        if states.any(|state| matches!(state, FormationState::Failed(_))) {
+        if report
+            .states()
+            .any(|state| matches!(state, FormationState::Failed(_)))
+        {
             Self::Failed
         } else if report.is_done() {
             Self::Formed
@@ -120,8 +130,11 @@ impl FormationStage {
 /// The last observed formation progress.
 #[derive(Debug)]
 pub(crate) struct FormationTrack {
-    /// The stage, the number of ready nodes and groups, and their total number.
-    last: (FormationStage, usize, usize),
+    stage: FormationStage,
+    /// The number of nodes and groups that are ready.
+    done: usize,
+    /// The number of all nodes and groups.
+    total: usize,
     gauges: [Gauge; FormationStage::ALL.len()],
 }
 
@@ -129,31 +142,40 @@ impl FormationTrack {
     pub(crate) fn new() -> Self {
         let gauges = FormationStage::ALL
             .map(|stage| metrics::gauge!("quicraft_formation_state", "state" => stage.label()));
-        let last = (FormationStage::Idle, 0, 0);
-        let track = Self { last, gauges };
-        track.show();
+        let track = Self {
+            stage: FormationStage::Idle,
+            done: 0,
+            total: 0,
+            gauges,
+        };
+        track.set_gauges();
         track
     }
 
     pub(crate) const fn stage(&self) -> FormationStage {
-        self.last.0
+        self.stage
     }
 
     /// Records the current progress, and returns an event if it has changed.
     pub(crate) fn turn(&mut self, report: &FormationReport) -> Option<Event> {
-        let states = || report.nodes.values().chain(report.groups.values());
         let stage = FormationStage::of(report);
-        let done = states().filter(|&state| *state == FormationState::Done);
-        let (done, total) = (done.count(), states().count());
-        if (stage, done, total) == self.last {
+        let done = report
+            .states()
+            .filter(|&state| *state == FormationState::Done)
+            .count();
+        let total = report.states().count();
+        if stage == self.stage && done == self.done && total == self.total {
             return None;
         }
-        self.last = (stage, done, total);
-        self.show();
+
+        self.stage = stage;
+        self.done = done;
+        self.total = total;
+        self.set_gauges();
         Some(Event::FormationProgress { stage, done, total })
     }
 
-    fn show(&self) {
+    fn set_gauges(&self) {
         for (stage, gauge) in FormationStage::ALL.iter().zip(&self.gauges) {
             gauge.set(if *stage == self.stage() { 1.0 } else { 0.0 });
         }

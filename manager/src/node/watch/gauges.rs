@@ -8,7 +8,7 @@ use metrics::{Counter, Gauge};
 use quicraft_transport::LinkStatus;
 use quicraft_transport::link::LaneStatus;
 
-use super::report::GroupReport;
+use super::report::{FollowerReport, GroupReport};
 use crate::GroupName;
 use crate::node::group_table::GroupCounts;
 
@@ -31,34 +31,47 @@ pub(crate) struct GroupGauges {
     followers: BTreeMap<u64, FollowerGauges>,
 }
 
-/// A leader's gauges for one follower: the lag in entries, the lag in seconds, and the age of the
-/// last acknowledgement.
+/// A leader's gauges for one follower.
 ///
 /// The gauges are created when this node first becomes the leader, and are NaN while this node is
 /// not the leader.
 #[derive(Debug)]
-struct FollowerGauges([Gauge; 3]);
+struct FollowerGauges {
+    lag_entries: Gauge,
+    lag_seconds: Gauge,
+    ack_age: Gauge,
+}
 
 impl FollowerGauges {
     fn new(group: &str, peer: u64) -> Self {
         let labels = [("group", group.to_owned()), ("peer", peer.to_string())];
-        Self([
-            metrics::gauge!("quicraft_replication_lag_entries", &labels),
-            metrics::gauge!("quicraft_replication_lag_seconds", &labels),
-            metrics::gauge!("quicraft_heartbeat_ack_age_seconds", &labels),
-        ])
+        Self {
+            lag_entries: metrics::gauge!("quicraft_replication_lag_entries", &labels),
+            lag_seconds: metrics::gauge!("quicraft_replication_lag_seconds", &labels),
+            ack_age: metrics::gauge!("quicraft_heartbeat_ack_age_seconds", &labels),
+        }
     }
 
-    fn set(&self, values: [Option<f64>; 3]) {
-        for (gauge, value) in self.0.iter().zip(values) {
-            gauge.set(value.unwrap_or(f64::NAN));
-        }
+    fn set(&self, follower: &FollowerReport) {
+        self.lag_entries.set(
+            follower
+                .lag_entries
+                .map_or(f64::NAN, |entries| entries as f64),
+        );
+        self.lag_seconds.set(follower.lag.as_secs_f64());
+        self.ack_age.set(
+            follower
+                .since_acked
+                .map_or(f64::NAN, |age| age.as_secs_f64()),
+        );
     }
 }
 
 impl Drop for FollowerGauges {
     fn drop(&mut self) {
-        self.set([None; 3]);
+        self.lag_entries.set(f64::NAN);
+        self.lag_seconds.set(f64::NAN);
+        self.ack_age.set(f64::NAN);
     }
 }
 
@@ -78,25 +91,28 @@ impl GroupGauges {
         let followers = report.followers.as_deref().unwrap_or_default();
         self.uncounted_elections += elections;
         let has_problem = self.uncounted_elections > UNUSED_ELECTIONS_MAX
-            || followers.iter().any(|it| it.lag > UNUSED_LAG_MAX);
+            || followers
+                .iter()
+                .any(|follower| follower.lag > UNUSED_LAG_MAX);
         if self.elections.is_none() && is_unused && !has_problem {
             return;
         }
-        let register =
-            || metrics::counter!("quicraft_elections_total", "group" => self.group.clone());
-        let counter = self.elections.get_or_insert_with(register);
+
+        let counter = self.elections.get_or_insert_with(
+            || metrics::counter!("quicraft_elections_total", "group" => self.group.clone()),
+        );
         if self.uncounted_elections > 0 {
             counter.increment(std::mem::take(&mut self.uncounted_elections));
         }
+
         for follower in followers {
-            let gauges = self.followers.entry(follower.node);
-            let gauges = gauges.or_insert_with(|| FollowerGauges::new(&self.group, follower.node));
-            let entries = follower.lag_entries.map(|entries| entries as f64);
-            let age = follower.since_acked.map(|age| age.as_secs_f64());
-            gauges.set([entries, Some(follower.lag.as_secs_f64()), age]);
+            self.followers
+                .entry(follower.node)
+                .or_insert_with(|| FollowerGauges::new(&self.group, follower.node))
+                .set(follower);
         }
-        let is_there = |node| followers.iter().any(|follower| follower.node == node);
-        self.followers.retain(|&node, _| is_there(node));
+        self.followers
+            .retain(|&node, _| followers.iter().any(|follower| follower.node == node));
     }
 }
 
@@ -133,14 +149,16 @@ impl NodeGauges {
         counts: GroupCounts,
         active: impl Iterator<Item = &'a GroupReport> + Clone,
     ) {
-        let count = |which: fn(&GroupReport) -> bool| {
-            active.clone().filter(|&group| which(group)).count() as f64
-        };
+        let active_led = active
+            .clone()
+            .filter(|group| group.followers.is_some())
+            .count();
+        let failed = active
+            .filter(|group| group.status.failure.is_some())
+            .count();
         self.groups.set(counts.all as f64);
-        let led = count(|group| group.followers.is_some());
-        self.led.set(led + counts.resting_led as f64);
-        self.failed
-            .set(count(|group| group.status.failure.is_some()));
+        self.led.set((active_led + counts.resting_led) as f64);
+        self.failed.set(failed as f64);
     }
 }
 
@@ -154,30 +172,50 @@ pub(crate) struct LinkGauges {
     datagram_size: Gauge,
     sent_datagrams: Counter,
     lost_packets: Counter,
-    /// The ID of the link at the previous update, and its sent datagrams and lost packets. These
-    /// counts restart with each link, whereas the counters must keep growing.
-    counted: (Option<u128>, u64, u64),
-    /// The counters of each transport lane, in this order: bytes sent, bytes received, calls made
-    /// and calls served.
-    lanes: Vec<[Counter; 4]>,
+    counted: Counted,
+    lanes: Vec<LaneCounters>,
+}
+
+/// The counts of a link at the previous update. They restart with each link, whereas the metrics must
+/// keep growing.
+#[derive(Debug, Default)]
+struct Counted {
+    link_id: Option<u128>,
+    sent_datagrams: u64,
+    lost_packets: u64,
+}
+
+/// The counters of one transport lane.
+#[derive(Debug)]
+struct LaneCounters {
+    sent_bytes: Counter,
+    received_bytes: Counter,
+    calls: Counter,
+    served: Counter,
+}
+
+impl LaneCounters {
+    fn new(peer: &str, lane: &LaneStatus) -> Self {
+        let labels = [
+            ("peer", peer.to_owned()),
+            ("lane", lane.lane.name().to_owned()),
+        ];
+        Self {
+            sent_bytes: metrics::counter!("quicraft_lane_sent_bytes_total", &labels),
+            received_bytes: metrics::counter!("quicraft_lane_received_bytes_total", &labels),
+            calls: metrics::counter!("quicraft_lane_calls_total", &labels),
+            served: metrics::counter!("quicraft_lane_served_total", &labels),
+        }
+    }
 }
 
 impl LinkGauges {
     pub(crate) fn new(peer: u64, lanes: &[LaneStatus]) -> Self {
         let peer = peer.to_string();
-        let of_lane = |lane: &LaneStatus| {
-            let labels = [
-                ("peer", peer.clone()),
-                ("lane", lane.lane.name().to_owned()),
-            ];
-            [
-                metrics::counter!("quicraft_lane_sent_bytes_total", &labels),
-                metrics::counter!("quicraft_lane_received_bytes_total", &labels),
-                metrics::counter!("quicraft_lane_calls_total", &labels),
-                metrics::counter!("quicraft_lane_served_total", &labels),
-            ]
-        };
-        let lanes = lanes.iter().map(of_lane).collect();
+        let lanes = lanes
+            .iter()
+            .map(|lane| LaneCounters::new(&peer, lane))
+            .collect();
         Self {
             up: metrics::gauge!("quicraft_link_up", "peer" => peer.clone()),
             round_trip: metrics::gauge!(
@@ -193,18 +231,17 @@ impl LinkGauges {
             lost_packets: metrics::counter!(
                 "quicraft_link_lost_packets_total", "peer" => peer.clone()
             ),
-            counted: (None, 0, 0),
+            counted: Counted::default(),
             timing_unsafe: metrics::gauge!("quicraft_timing_unsafe", "peer" => peer),
             lanes,
         }
     }
 
-    pub(crate) fn set(&self, up: bool, round_trip: Option<Duration>, unsafe_now: bool) {
-        let flag = |is: bool| if is { 1.0 } else { 0.0 };
-        self.up.set(flag(up));
-        let round_trip = round_trip.map(|time| time.as_secs_f64());
-        self.round_trip.set(round_trip.unwrap_or(f64::NAN));
-        self.timing_unsafe.set(flag(unsafe_now));
+    pub(crate) fn set(&self, is_up: bool, round_trip: Option<Duration>, is_timing_unsafe: bool) {
+        self.up.set(u8::from(is_up));
+        self.round_trip
+            .set(round_trip.map_or(f64::NAN, |time| time.as_secs_f64()));
+        self.timing_unsafe.set(u8::from(is_timing_unsafe));
     }
 
     /// Updates the metrics of the network path. `link` is `None` if there is no link to the peer.
@@ -214,31 +251,30 @@ impl LinkGauges {
             .set(window.map_or(f64::NAN, |bytes| bytes as f64));
         let size = link.and_then(|link| link.datagram_bytes);
         self.datagram_size.set(size.map_or(f64::NAN, f64::from));
+
         let Some(link) = link else { return };
-        let (id, sent, lost) = self.counted;
-        let (sent, lost) = if id == link.link_id {
-            (sent, lost)
-        } else {
-            (0, 0)
-        };
-        self.sent_datagrams
-            .increment(link.sent_datagrams.saturating_sub(sent));
+        if self.counted.link_id != link.link_id {
+            self.counted = Counted::default();
+        }
+        self.sent_datagrams.increment(
+            link.sent_datagrams
+                .saturating_sub(self.counted.sent_datagrams),
+        );
         self.lost_packets
-            .increment(link.lost_packets.saturating_sub(lost));
-        self.counted = (link.link_id, link.sent_datagrams, link.lost_packets);
+            .increment(link.lost_packets.saturating_sub(self.counted.lost_packets));
+        self.counted = Counted {
+            link_id: link.link_id,
+            sent_datagrams: link.sent_datagrams,
+            lost_packets: link.lost_packets,
+        };
     }
 
-    pub(crate) fn carried(&self, lanes: &[LaneStatus]) {
+    pub(crate) fn set_lanes(&self, lanes: &[LaneStatus]) {
         for (counters, lane) in self.lanes.iter().zip(lanes) {
-            let counted = [
-                lane.sent_bytes,
-                lane.received_bytes,
-                lane.calls,
-                lane.served,
-            ];
-            for (counter, counted) in counters.iter().zip(counted) {
-                counter.absolute(counted);
-            }
+            counters.sent_bytes.absolute(lane.sent_bytes);
+            counters.received_bytes.absolute(lane.received_bytes);
+            counters.calls.absolute(lane.calls);
+            counters.served.absolute(lane.served);
         }
     }
 }

@@ -17,14 +17,23 @@ pub(crate) fn describe_metrics() {
 fn parse_row(line: &str) -> Option<(&str, &str, String)> {
     let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
     let name = cells.next()?.strip_suffix('`')?;
-    let (kind, description) = (cells.next()?, cells.nth(1)?);
+    if !name.starts_with("quicraft_") {
+        return None;
+    }
+    let kind = cells.next()?;
+    let _labels = cells.next()?;
+    let description = cells.next()?;
     let sentence = description.split_inclusive(". ").next()?.trim_end();
+
     // A Markdown link is reduced to its text.
     let mut parts = sentence.split("](");
     let mut text = parts.next()?.to_owned();
-    text.extend(parts.filter_map(|it| Some(it.split_once(')')?.1)));
-    name.starts_with("quicraft_")
-        .then(|| (name, kind, text.replace(['[', '`'], "")))
+    for part in parts {
+        if let Some((_target, rest)) = part.split_once(')') {
+            text.push_str(rest);
+        }
+    }
+    Some((name, kind, text.replace(['[', '`'], "")))
 }
 
 #[cfg(test)]
@@ -33,7 +42,7 @@ mod tests {
 
     #[test]
     fn every_metric_has_a_sentence_without_markup() {
-        let rows = Vec::from_iter(REFERENCE.lines().filter_map(parse_row));
+        let rows = REFERENCE.lines().filter_map(parse_row).collect::<Vec<_>>();
         assert_eq!(rows.len(), REFERENCE.matches("\n| `quicraft_").count());
         for (name, _, text) in &rows {
             assert!(

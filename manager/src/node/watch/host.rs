@@ -68,14 +68,16 @@ impl Host {
         let mut system = lock(&self.system);
         system.refresh_memory();
         let mut facts = self.lasting.clone();
-        let (total, used) = (system.total_memory(), system.used_memory());
+        facts.memory_total = system.total_memory();
+        facts.memory_used = system.used_memory();
         // sysinfo panics if it has been unable to read the total, as it is without descriptors.
-        let container = (total > 0).then(|| system.cgroup_limits()).flatten();
-        let container = container.filter(|limits| limits.total_memory < total);
-        (facts.memory_total, facts.memory_used) = container.map_or((total, used), |limits| {
-            let used = limits.total_memory.saturating_sub(limits.free_memory);
-            (limits.total_memory, used)
-        });
+        if facts.memory_total > 0
+            && let Some(container) = system.cgroup_limits()
+            && container.total_memory < facts.memory_total
+        {
+            facts.memory_total = container.total_memory;
+            facts.memory_used = container.total_memory.saturating_sub(container.free_memory);
+        }
         if let Ok(me) = sysinfo::get_current_pid() {
             facts.process_memory = process_memory(&mut system, me);
         }
@@ -94,8 +96,9 @@ pub(crate) fn reserve_descriptors() {
 fn process_memory(system: &mut System, process: Pid) -> u64 {
     let memory = ProcessRefreshKind::nothing().with_memory();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[process]), true, memory);
-    let process = system.process(process);
-    process.map_or(0, |process| process.memory())
+    system
+        .process(process)
+        .map_or(0, |process| process.memory())
 }
 
 #[cfg(test)]

@@ -58,16 +58,19 @@ impl LinkWatch {
                 gauges: LinkGauges::new(peer, &link.lanes),
                 timing: TimingTrack::default(),
             });
-            let up = link.state == LinkState::Up;
-            let round_trip = link.rtt.filter(|_| up);
+            let is_up = link.state == LinkState::Up;
+            let round_trip = if is_up { link.rtt } else { None };
             if let Some(round_trip) = round_trip {
-                let judged = |round_trip| judge(peer, round_trip);
-                events.extend(track.timing.turn(peer, round_trip, judged));
+                events.extend(
+                    track
+                        .timing
+                        .turn(peer, round_trip, |time| judge(peer, time)),
+                );
             }
-            let warned = track.timing.raised.is_some();
-            track.gauges.set(up, round_trip, warned);
-            track.gauges.carried(&link.lanes);
-            track.gauges.set_path(up.then_some(link));
+            let has_warned = track.timing.raised.is_some();
+            track.gauges.set(is_up, round_trip, has_warned);
+            track.gauges.set_lanes(&link.lanes);
+            track.gauges.set_path(is_up.then_some(link));
         }
         self.peers.retain(|peer, track| {
             let known = links.iter().any(|link| link.peer.get() == *peer);
@@ -82,8 +85,10 @@ impl LinkWatch {
 
     /// Returns the active warnings, sorted by peer ID.
     pub(crate) fn warnings(&self) -> Vec<TimingWarning> {
-        let tracks = self.peers.values();
-        tracks.filter_map(|track| track.timing.current).collect()
+        self.peers
+            .values()
+            .filter_map(|track| track.timing.current)
+            .collect()
     }
 }
 
@@ -96,11 +101,11 @@ impl TimingTrack {
         round_trip: Duration,
         judge: impl Fn(Duration) -> Option<TimingWarning>,
     ) -> Option<Event> {
-        let roomy = |time: Duration| time.saturating_add(time / ROOM);
+        let with_margin = |time: Duration| time.saturating_add(time / ROOM);
         let now = judge(round_trip);
         match (self.raised, now) {
             (None, None) => None,
-            (Some(raised), Some(now)) if now.round_trip <= roomy(raised.round_trip) => {
+            (Some(raised), Some(now)) if now.round_trip <= with_margin(raised.round_trip) => {
                 self.current = Some(now);
                 None
             }
@@ -110,7 +115,7 @@ impl TimingTrack {
                 Some(Event::TimingUnsafe { warning: now })
             }
             (Some(_), None) => {
-                if let Some(still) = judge(roomy(round_trip)) {
+                if let Some(still) = judge(with_margin(round_trip)) {
                     self.current = Some(still);
                     return None;
                 }

@@ -26,10 +26,10 @@ impl LogEnds {
             return;
         }
         if self.ends.len() == ENDS_MAX {
-            let mut place = 0;
+            let mut position = 0;
             self.ends.retain(|_| {
-                place += 1;
-                place > ENDS_MAX / 2 || place % 2 == 1
+                position += 1;
+                position > ENDS_MAX / 2 || position % 2 == 1
             });
         }
         self.ends.push_back((now, last));
@@ -38,8 +38,10 @@ impl LogEnds {
     /// Returns the time at which the log first had an entry after the index `matched`, or `None` if
     /// the log has no such entry.
     pub(crate) fn lacking_since(&self, matched: Option<u64>) -> Option<Instant> {
-        let lacks = |&&(_, end): &&(Instant, u64)| matched.is_none_or(|matched| end > matched);
-        self.ends.iter().find(lacks).map(|&(at, _)| at)
+        self.ends
+            .iter()
+            .find(|&&(_, end)| matched.is_none_or(|matched| end > matched))
+            .map(|&(at, _)| at)
     }
 
     /// Drops the samples up to the index `matched`. The caller passes an index that every follower

@@ -71,10 +71,12 @@ impl GroupReport {
     /// Returns whether the reporting node leads the group and was recently acknowledged by a
     /// majority.
     pub fn leads(&self) -> bool {
-        let acked = self.status.since_quorum;
         self.status.failure.is_none()
             && self.followers.is_some()
-            && acked.is_some_and(|since| since <= self.dead_after)
+            && self
+                .status
+                .since_quorum
+                .is_some_and(|since| since <= self.dead_after)
     }
 }
 
@@ -130,14 +132,16 @@ pub struct LinkReport {
 
 impl LinkReport {
     pub(super) fn of(status: &LinkStatus) -> Self {
-        let closed = status.last_close.as_ref();
         Self {
             peer: status.peer.get(),
             standing: LinkStanding::from(&status.state),
             since: status.since,
             address: status.address.map(|address| address.to_string()),
             round_trip: status.rtt,
-            last_close: closed.map(|close| (close.reason.clone(), close.at.elapsed())),
+            last_close: status
+                .last_close
+                .as_ref()
+                .map(|close| (close.reason.clone(), close.at.elapsed())),
         }
     }
 }

@@ -8,12 +8,18 @@ use crate::{MetaState, NodeStanding};
 ///
 /// If the local node `me` was removed, a final `RemovedFromCluster` event follows.
 pub(crate) fn standing_changes(before: &MetaState, now: &MetaState, me: u64) -> Vec<Event> {
-    let nodes = now.nodes.iter().filter_map(|(&node, entry)| {
+    let mut events = Vec::new();
+    for (&node, entry) in &now.nodes {
         let from = before.standing(node);
-        let to = entry.standing;
-        (from != Some(to)).then_some(Event::StandingChanged { node, from, to })
-    });
-    let mut events: Vec<_> = nodes.collect();
+        if from != Some(entry.standing) {
+            events.push(Event::StandingChanged {
+                node,
+                from,
+                to: entry.standing,
+            });
+        }
+    }
+
     let removed = |state: &MetaState| state.standing(me) == Some(NodeStanding::Removed);
     if removed(now) && !removed(before) {
         events.push(Event::RemovedFromCluster);

@@ -114,7 +114,7 @@ impl Watcher {
     /// constructed before this call. Only the first call has an effect.
     pub(crate) fn start(&self, every: Duration, watched: Weak<dyn Watched>) {
         if self.watch.watched.set(watched).is_ok() {
-            self.spawn(look_at_groups(Arc::clone(&self.watch), every));
+            self.spawn(watch_groups(Arc::clone(&self.watch), every));
         }
     }
 
@@ -151,7 +151,7 @@ impl Watcher {
     /// Starts watching the `meta` group's applied state. Only the first call has an effect.
     pub(crate) fn follow(&self, meta: &Meta) {
         if self.watch.meta.set(meta.clone()).is_ok() {
-            self.spawn(look_at_cluster(Arc::clone(&self.watch), meta.changes()));
+            self.spawn(watch_cluster(Arc::clone(&self.watch), meta.changes()));
         }
     }
 
@@ -163,11 +163,11 @@ impl Watcher {
     /// Stops the watcher's tasks, and resets the metrics of all groups to unknown values.
     pub(crate) fn stop(&self) {
         self.tasks().abort_all();
-        self.watch.look_at_active(&GroupTable::default());
+        self.watch.sample_active(&GroupTable::default());
     }
 }
 
-async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
+async fn watch_groups(watch: Arc<Watch>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut moves: SelectAll<BoxStream<'static, GroupName>> = SelectAll::new();
@@ -178,25 +178,25 @@ async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
             _ = ticks.tick() => {
                 let Some(watched) = watch.watched() else { return };
                 disturbed.extend(watch.let_rest(watched.groups()));
-                watch.look_at_active(watched.groups());
+                watch.sample_active(watched.groups());
                 // A formed cluster stays formed until the `meta` state changes.
                 if watch.known().formation.stage() != FormationStage::Formed {
-                    watch.look_at_formation(&*watched);
+                    watch.check_formation(&*watched);
                 }
-                watch.look_at_release(&*watched);
+                watch.check_release(&*watched);
             }
             Some(group) = disturbed.next() => {
                 let Some(watched) = watch.watched() else { return };
                 watched.groups().wake(&group);
             }
-            () = watch.wake.notified() => moves.extend(watch.look_at_added()),
-            Some(group) = moves.next() => watch.look_again(&group),
+            () = watch.wake.notified() => moves.extend(watch.sample_added()),
+            Some(group) = moves.next() => watch.sample_changed(&group),
         }
     }
 }
 
 /// Emits events for changes to the applied state of the `meta` group.
-async fn look_at_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
+async fn watch_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
     let mut known = Arc::clone(&changes.borrow_and_update());
     while changes.changed().await.is_ok() {
         let now = Arc::clone(&changes.borrow_and_update());
@@ -207,7 +207,7 @@ async fn look_at_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>
         let Some(watched) = watch.watched() else {
             return;
         };
-        watch.look_at_formation(&*watched);
+        watch.check_formation(&*watched);
         drop(watched);
         pause_after_scan(Scan::Status, known.groups.len()).await;
     }
@@ -224,63 +224,82 @@ impl Watch {
     }
 
     /// Samples the groups that were added, and returns a stream of change notifications for each.
-    fn look_at_added(&self) -> Vec<BoxStream<'static, GroupName>> {
+    fn sample_added(&self) -> Vec<BoxStream<'static, GroupName>> {
         let added = std::mem::take(&mut *lock(&self.added));
         let added: Vec<_> = added.iter().filter_map(Weak::upgrade).collect();
-        self.known().look(&added, &self.events);
-        let moves = added.iter().map(|group| {
-            let name = group.name().clone();
-            group.moves().map(move |()| name.clone()).boxed()
-        });
-        moves.collect()
+        self.known().sample(&added, &self.events);
+        added
+            .iter()
+            .map(|group| {
+                let name = group.name().clone();
+                group.moves().map(move |()| name.clone()).boxed()
+            })
+            .collect()
     }
 
     /// Samples one group after it has changed.
-    fn look_again(&self, name: &GroupName) {
+    fn sample_changed(&self, name: &GroupName) {
         let mut known = self.known();
-        let group = known.groups.get(name);
-        if let Some(group) = group.and_then(|group| group.group.upgrade()) {
-            known.look(&[group], &self.events);
+        if let Some(group) = known
+            .groups
+            .get(name)
+            .and_then(|entry| entry.group.upgrade())
+        {
+            known.sample(&[group], &self.events);
         }
     }
 
     /// Lets the active groups that have fallen asleep rest. Returns a future for each of them, which
     /// yields the group's name when the group has to become active again.
     fn let_rest(&self, table: &GroupTable) -> Vec<BoxFuture<'static, GroupName>> {
-        let resting = table.active().into_iter().filter_map(|group| {
-            let (disturbed, name) = (group.until_disturbed()?, group.name().clone());
+        let mut disturbances = Vec::new();
+        for group in table.active() {
+            let Some(disturbed) = group.until_disturbed() else {
+                continue;
+            };
+            let name = group.name().clone();
             let mut known = self.known();
-            known.look(from_ref(&group), &self.events);
-            let report = known.groups.get(&name)?.track.report()?;
+            known.sample(from_ref(&group), &self.events);
+            let Some(report) = known
+                .groups
+                .get(&name)
+                .and_then(|entry| entry.track.report())
+            else {
+                continue;
+            };
             table.rest(&group, report.followers.is_some());
-            Some(disturbed.map(|()| name).boxed())
-        });
-        resting.collect()
+            disturbances.push(disturbed.map(|()| name).boxed());
+        }
+        disturbances
     }
 
     /// Samples the active groups and all links, and forgets groups that no longer exist.
-    fn look_at_active(&self, table: &GroupTable) -> Vec<LinkReport> {
+    fn sample_active(&self, table: &GroupTable) -> Vec<LinkReport> {
         let links = self.transport.status();
         let mut known = self.known();
-        let (active, counts) = (table.active(), table.counts());
-        known.look(&active, &self.events);
+        let active = table.active();
+        let counts = table.counts();
+        known.sample(&active, &self.events);
         if known.groups.len() > counts.all {
             known.groups.retain(|name, _| table.is_running(name));
         }
+
         let Known {
             groups,
-            links: watched,
+            links: link_watch,
             gauges,
             ..
         } = &mut *known;
-        let active = active.iter().filter_map(|group| groups.get(group.name()));
-        let active: Vec<_> = active.collect();
+        let active: Vec<_> = active
+            .iter()
+            .filter_map(|group| groups.get(group.name()))
+            .collect();
         gauges.set(
             counts,
             active.iter().filter_map(|group| group.track.report()),
         );
         let me = self.transport.node_id().get();
-        let timing = watched.observe(&links, |peer, round_trip| {
+        let timing = link_watch.observe(&links, |peer, round_trip| {
             judge(&active, me, peer, round_trip)
         });
         for event in timing {
@@ -290,7 +309,7 @@ impl Watch {
     }
 
     /// Checks the progress of cluster formation, and emits an event if it has changed.
-    fn look_at_formation(&self, watched: &dyn Watched) -> Option<FormationReport> {
+    fn check_formation(&self, watched: &dyn Watched) -> Option<FormationReport> {
         let report = watched.formation()?;
         if let Some(event) = self.known().formation.turn(&report) {
             self.events.raise(event);
@@ -298,7 +317,7 @@ impl Watch {
         Some(report)
     }
 
-    fn look_at_release(&self, watched: &dyn Watched) {
+    fn check_release(&self, watched: &dyn Watched) {
         let to = watched.lowest_release();
         let mut known = self.known();
         known.gauges.set_releases(self.transport.release(), to);
@@ -309,9 +328,10 @@ impl Watch {
     }
 
     fn report(&self, watched: &dyn Watched) -> NodeReport {
-        let links = self.look_at_active(watched.groups());
-        self.known().look(&watched.groups().resting(), &self.events);
-        let formation = self.look_at_formation(watched);
+        let links = self.sample_active(watched.groups());
+        self.known()
+            .sample(&watched.groups().resting(), &self.events);
+        let formation = self.check_formation(watched);
         let node = self.transport.node_id().get();
         let meta = self.meta.get().map(Meta::state);
         let known = self.known();
@@ -345,16 +365,17 @@ fn judge(
     peer: u64,
     round_trip: Duration,
 ) -> Option<TimingWarning> {
-    let votes = |group: &&KnownGroup| {
-        let report = group.track.report();
-        report.is_some_and(|report| {
+    let both_vote = |group: &KnownGroup| {
+        group.track.report().is_some_and(|report| {
             let voters = &report.status.voters;
             voters.contains(&me) && voters.contains(&peer)
         })
     };
-    let shared = groups.iter().copied().filter(votes);
-    let unsafe_for = shared.filter_map(|group| TimingWarning::of(peer, &group.config, round_trip));
-    unsafe_for.min_by_key(|warning| warning.heartbeat)
+    groups
+        .iter()
+        .filter(|group| both_vote(group))
+        .filter_map(|group| TimingWarning::of(peer, &group.config, round_trip))
+        .min_by_key(|warning| warning.heartbeat)
 }
 
 impl KnownGroup {
@@ -387,12 +408,13 @@ impl KnownGroup {
 
 impl Known {
     /// Samples `groups` and emits events for their changes.
-    fn look(&mut self, groups: &[Arc<dyn GroupOperations>], events: &Events) {
+    fn sample(&mut self, groups: &[Arc<dyn GroupOperations>], events: &Events) {
         // Collect by follower, so that one event covers all affected groups.
         let mut died: BTreeMap<u64, (Duration, Vec<GroupName>)> = BTreeMap::new();
         let mut back: BTreeMap<u64, Vec<GroupName>> = BTreeMap::new();
         for group in groups {
-            let (name, sample) = (group.name(), group.sample());
+            let name = group.name();
+            let sample = group.sample();
             let seen = match self.groups.get_mut(name).filter(|known| known.is(group)) {
                 Some(known) => known.observe(sample),
                 None => {

@@ -40,10 +40,10 @@ pub(crate) fn assemble_with(
     let mut nodes = nodes(reports, meta);
     for node in &mut nodes {
         node.vitals = observations.vitals.remove(&node.node);
-        let led = groups
+        node.leads = groups
             .iter()
-            .filter(|group| group.leader == Some(node.node));
-        node.leads = led.count();
+            .filter(|group| group.leader == Some(node.node))
+            .count();
     }
     let mut problems = problems(&nodes, &groups);
     problems.extend(zone_problems(meta));
@@ -65,8 +65,8 @@ fn nodes(
     meta: &MetaState,
 ) -> Vec<NodeView> {
     let known = meta.admitted().map(|entry| entry.record.node);
-    let answered = reports.iter().filter(|(_, report)| report.is_ok());
-    let ids: BTreeSet<_> = known.chain(answered.map(|(&node, _)| node)).collect();
+    let responding = reports.iter().filter(|(_, report)| report.is_ok());
+    let ids: BTreeSet<_> = known.chain(responding.map(|(&node, _)| node)).collect();
     let view = |node| {
         let entry = meta.nodes.get(&node);
         let record = entry.map(|entry| &entry.record);
@@ -100,64 +100,68 @@ fn groups(
     meta: &MetaState,
     observations: &mut Observations,
 ) -> Vec<GroupView> {
-    let mut by_node: BTreeMap<&GroupName, Reports<'_>> = BTreeMap::new();
+    let mut by_group: BTreeMap<&GroupName, Reports<'_>> = BTreeMap::new();
     for name in meta.groups.keys() {
-        by_node.entry(name).or_default();
+        by_group.entry(name).or_default();
     }
     for (&node, report) in reports {
-        for group in report.iter().flat_map(|report| &report.groups) {
-            by_node
+        let Ok(report) = report else {
+            continue;
+        };
+        for group in &report.groups {
+            by_group
                 .entry(&group.status.name)
                 .or_default()
                 .insert(node, group);
         }
     }
-    let views = by_node.into_iter().map(|(name, by_node)| {
+
+    let mut views = Vec::new();
+    for (name, by_node) in by_group {
         let mut view = group(name, &by_node, meta);
-        let is_known = view.members.iter().any(|it| it.role.is_some());
-        // If no responding node knows the membership, use the desired roles.
-        let role = |member: &MemberView| if is_known { member.role } else { member.goal };
-        let voters = view
-            .members
-            .iter()
-            .filter(|it| role(it) == Some(GroupRole::Voter));
+        let is_known = view.members.iter().any(|member| member.role.is_some());
+        let voters = view.members.iter().filter(|member| {
+            // If no responding node knows the membership, use the desired roles.
+            let role = if is_known { member.role } else { member.goal };
+            role == Some(GroupRole::Voter)
+        });
         for voter in voters.clone() {
             let has_responded = reports.get(&voter.node).is_some_and(Result::is_ok);
-            let replicas = (&by_node, view.leader.is_some());
-            observations.add_replica((name, view.id), replicas, voter, has_responded);
+            observations.add_replica(&view, &by_node, voter, has_responded);
         }
-        view.verdict = observations.table.judge(view.id, voters.map(|it| it.node));
+
+        view.verdict = observations
+            .table
+            .judge(view.id, voters.map(|voter| voter.node));
         view.verdict.factor = meta.voters_wanted(name);
         for voter in &mut view.verdict.voters {
             let vitals = observations.vitals.get(&voter.node);
             voter.may_not_restart = vitals.is_some_and(|vitals| vitals.may_not_reopen(name));
         }
-        let is_founded = is_known || meta.groups.get(name).is_some_and(|it| it.founded);
-        view.health = health(&view, is_founded);
-        view
-    });
-    views.collect()
+
+        let is_bootstrapped =
+            is_known || meta.groups.get(name).is_some_and(|record| record.founded);
+        view.health = health(&view, is_bootstrapped);
+        views.push(view);
+    }
+    views
 }
 
 /// Describes a group, apart from its verdict and its health.
 fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView {
     let goal = meta.groups.get(name);
     // Prefer the newest term, because a partitioned leader may not know that it was replaced.
-    let replicas = by_node.values().copied();
-    let newest = replicas.max_by_key(|it| {
-        (
-            !it.status.voters.is_empty(),
-            term(it),
-            it.status.last_log_index,
-        )
+    let newest = by_node.values().copied().max_by_key(|replica| {
+        let has_membership = !replica.status.voters.is_empty();
+        (has_membership, term(replica), replica.status.last_log_index)
     });
-    let leaders = by_node.iter().filter(|(_, group)| group.leads());
-    let leader = leaders.max_by_key(|(_, group)| term(group));
-    let leader = leader.map(|(&node, group)| (node, *group));
+    let leader = by_node
+        .iter()
+        .map(|(&node, &replica)| (node, replica))
+        .filter(|(_, replica)| replica.leads())
+        .max_by_key(|&(_, replica)| term(replica));
     let members = members(by_node, leader, newest, goal);
     let id = newest.map(|group| group.status.id.get());
-    let in_place = |member: &MemberView| member.role == member.goal;
-    let zones = meta.zones.as_ref().and_then(|it| it.groups.get(name));
     GroupView {
         name: name.clone(),
         id: goal.map(|goal| goal.id).or(id).unwrap_or(0),
@@ -166,12 +170,14 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
         last_log_index: leader.and_then(|(_, group)| group.status.last_log_index),
         // A group that is not in the meta state is placed by the application, so it counts as
         // settled.
-        settled: goal.is_none() || members.iter().all(in_place),
+        settled: goal.is_none() || members.iter().all(|member| member.role == member.goal),
         members,
         health: GroupHealth::NotFounded,
         verdict: GroupVerdict::default(),
         is_unused: false,
-        zone_policy: zones.map(|group| group.policy.clone()),
+        zone_policy: meta
+            .zone_settings(name)
+            .map(|settings| settings.policy.clone()),
     }
 }
 
@@ -189,24 +195,28 @@ fn members(
     goal: Option<&GroupRecord>,
 ) -> Vec<MemberView> {
     let membership = leader.map(|(_, group)| group).or(newest);
-    let status = membership.map(|group| &group.status);
-    let voters = status.map_or(&[][..], |status| &status.voters);
-    let learners = status.map_or(&[][..], |status| &status.learners);
+    let (voters, learners): (&[u64], &[u64]) = match membership {
+        Some(report) => (&report.status.voters, &report.status.learners),
+        None => (&[], &[]),
+    };
     let mut ids: BTreeSet<_> = voters.iter().chain(learners).copied().collect();
     if let Some(goal) = goal {
         ids.extend(goal.voters.iter().chain(&goal.learners));
     }
+
+    let followers = leader
+        .and_then(|(_, group)| group.followers.as_deref())
+        .unwrap_or_default();
     let view = |node: u64| {
         let own = by_node.get(&node).copied();
-        let failure = own.and_then(|own| own.status.failure.clone());
-        let followers = leader.and_then(|(_, group)| group.followers.as_deref());
-        let followers = followers.unwrap_or_default();
         let seen = followers.iter().find(|follower| follower.node == node);
         let leads = leader.is_some_and(|(leader, _)| leader == node);
         let role = if voters.contains(&node) {
             Some(GroupRole::Voter)
+        } else if learners.contains(&node) {
+            Some(GroupRole::Learner)
         } else {
-            learners.contains(&node).then_some(GroupRole::Learner)
+            None
         };
         MemberView {
             node,
@@ -216,11 +226,11 @@ fn members(
             lag_entries: if leads {
                 Some(0)
             } else {
-                seen.and_then(|it| it.lag_entries)
+                seen.and_then(|seen| seen.lag_entries)
             },
             lag: seen.map(|seen| seen.lag),
             applied_index: own.and_then(|own| own.status.applied_index),
-            failure,
+            failure: own.and_then(|own| own.status.failure.clone()),
         }
     };
     ids.into_iter().map(view).collect()
@@ -230,47 +240,49 @@ fn liveness(
     leads: bool,
     seen: Option<&FollowerReport>,
     own: Option<&GroupReport>,
-    led: bool,
+    has_leader: bool,
 ) -> Liveness {
     if own.is_some_and(|own| own.status.failure.is_some()) {
         return Liveness::Dead;
     }
-    match (leads, seen, own) {
-        (true, _, _) => Liveness::Alive,
-        (_, Some(seen), _) => seen.liveness,
+    if leads {
+        return Liveness::Alive;
+    }
+    match seen {
+        Some(seen) => seen.liveness,
         // The leader does not track this node, so its liveness in the group is unknown.
-        (_, None, _) if led => Liveness::Unknown,
-        (_, None, Some(_)) => Liveness::Alive,
-        (_, None, None) => Liveness::Dead,
+        None if has_leader => Liveness::Unknown,
+        None if own.is_some() => Liveness::Alive,
+        None => Liveness::Dead,
     }
 }
 
-/// Summarizes the verdict on a group. `is_founded` is whether the group has been bootstrapped.
-fn health(group: &GroupView, is_founded: bool) -> GroupHealth {
-    let members = group.members.iter().filter(|it| it.role.is_some());
-    let dead = members.filter(|it| it.liveness == Liveness::Dead);
-    let dead = BTreeSet::from_iter(dead.map(|it| it.node));
+/// Summarizes the verdict on a group.
+fn health(group: &GroupView, is_bootstrapped: bool) -> GroupHealth {
+    let dead: BTreeSet<u64> = group
+        .members
+        .iter()
+        .filter(|member| member.role.is_some() && member.liveness == Liveness::Dead)
+        .map(|member| member.node)
+        .collect();
     let down = group
         .verdict
         .impaired()
-        .filter(|it| it.state == VoterState::Down);
+        .filter(|voter| voter.state == VoterState::Down)
+        .map(|voter| voter.node);
     match group.leader {
         Some(_) if dead.is_empty() => GroupHealth::Healthy,
         Some(_) => GroupHealth::Degraded(dead),
-        None if !is_founded => GroupHealth::NotFounded,
+        None if !is_bootstrapped => GroupHealth::NotFounded,
         None if group.verdict.can_commit() => GroupHealth::Leaderless,
-        None => GroupHealth::Lost(down.map(|it| it.node).collect()),
+        None => GroupHealth::Lost(down.collect()),
     }
 }
 
 fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut note = |node, group: Option<&GroupView>, what| {
-        let group = group.map(|view| view.name.clone());
-        problems.push(Problem { node, group, what });
-    };
     for view in nodes {
-        let mut of_node = |what| note(Some(view.node), None, what);
+        let mut of_node = |what| problems.push(node_problem(view.node, what));
         match &view.reach {
             Reach::Unreachable(why) => of_node(format!("it does not respond: {why}")),
             Reach::Reached(report) => {
@@ -283,8 +295,15 @@ fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
             }
         }
     }
+
     for view in groups {
-        let mut of_group = |node, what| note(node, Some(view), what);
+        let mut of_group = |node, what| {
+            problems.push(Problem {
+                node,
+                group: Some(view.name.clone()),
+                what,
+            })
+        };
         for member in &view.members {
             if let Some(failure) = &member.failure {
                 of_group(
@@ -309,64 +328,91 @@ fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
     problems
 }
 
+/// Returns a problem that concerns one node, and no particular group.
+const fn node_problem(node: u64, what: String) -> Problem {
+    Problem {
+        node: Some(node),
+        group: None,
+        what,
+    }
+}
+
+/// Returns a problem that concerns no particular node or group.
+const fn cluster_problem(what: String) -> Problem {
+    Problem {
+        node: None,
+        group: None,
+        what,
+    }
+}
+
 /// Returns the groups that would have no quorum without the voters of one zone, with those zones.
 fn at_risk(groups: &[GroupView], meta: &MetaState) -> BTreeMap<GroupName, BTreeSet<Zone>> {
-    let risks = groups.iter().map(|group| {
-        let voters = group
-            .verdict
+    let mut risks = BTreeMap::new();
+    for group in groups {
+        let verdict = &group.verdict;
+        let needed: BTreeSet<Zone> = verdict
             .voters
             .iter()
-            .filter(|it| it.state < VoterState::Down);
-        let zones = voters.filter_map(|it| meta.zone(it.node));
-        let needed =
-            zones.filter(|&zone| !group.verdict.survives(&|it| meta.zone(it) == Some(zone)));
-        (group.name.clone(), BTreeSet::from_iter(needed.cloned()))
-    });
-    risks.filter(|(_, zones)| !zones.is_empty()).collect()
+            .filter(|voter| voter.state < VoterState::Down)
+            .filter_map(|voter| meta.zone(voter.node))
+            .filter(|&zone| !verdict.survives(&|node| meta.zone(node) == Some(zone)))
+            .cloned()
+            .collect();
+        if !needed.is_empty() {
+            risks.insert(group.name.clone(), needed);
+        }
+    }
+    risks
 }
 
 /// Returns the changes that have begun but have not ended.
 fn unfinished(groups: &[GroupView], meta: &MetaState) -> Vec<Problem> {
     let operations = &meta.operations;
-    let problem = |node, what| Problem {
-        node,
-        group: None,
-        what,
-    };
-    let running = operations.running.iter().map(|it| {
-        problem(
-            None,
-            format!("operation {} ({}) is in progress", it.id, it.intent),
-        )
-    });
-    let nodes = meta.admitted().map(|entry| entry.record.node);
-    let leaving = nodes.filter(|&it| meta.is_vacating(it) || !meta.stays(it));
-    let leaving = leaving.filter(|&it| !operations.removes(it)).map(|node| {
-        let remedy = match meta.stays(node) {
-            true => "if that was interrupted, repeat it, or add the node again to keep it",
-            false => "if that was interrupted, repeat it",
+    let mut problems = Vec::new();
+    for operation in &operations.running {
+        problems.push(cluster_problem(format!(
+            "operation {} ({}) is in progress",
+            operation.id, operation.intent
+        )));
+    }
+
+    for entry in meta.admitted() {
+        let node = entry.record.node;
+        let is_leaving = meta.is_vacating(node) || !meta.stays(node);
+        if !is_leaving || operations.removes(node) {
+            continue;
+        }
+        let remedy = if meta.stays(node) {
+            "if that was interrupted, repeat it, or add the node again to keep it"
+        } else {
+            "if that was interrupted, repeat it"
         };
-        problem(Some(node), format!("it is being removed; {remedy}"))
-    });
+        problems.push(node_problem(node, format!("it is being removed; {remedy}")));
+    }
+
     // These groups tolerate fewer failures than their records suggest, and no move explains that.
-    let mut missing = BTreeMap::<u64, usize>::new();
-    for group in groups.iter().filter(|it| it.leader.is_some()) {
-        let is_missing = |it: &&MemberView| {
-            (it.goal, it.role) == (Some(GroupRole::Voter), Some(GroupRole::Learner))
-                && meta.standing(it.node) == Some(NodeStanding::Member)
-                && !meta.is_losing_vote(&group.name, it.node)
-                && !operations.adds(it.node)
-                && meta.replica_move(&group.name).is_none()
-        };
-        for member in group.members.iter().filter(is_missing) {
-            *missing.entry(member.node).or_default() += 1;
+    let mut missing_votes = BTreeMap::<u64, usize>::new();
+    for group in groups.iter().filter(|group| group.leader.is_some()) {
+        for member in &group.members {
+            let lacks_vote = member.goal == Some(GroupRole::Voter)
+                && member.role == Some(GroupRole::Learner)
+                && meta.is_full_member(member.node)
+                && !meta.is_losing_vote(&group.name, member.node)
+                && !operations.adds(member.node)
+                && meta.replica_move(&group.name).is_none();
+            if lacks_vote {
+                *missing_votes.entry(member.node).or_default() += 1;
+            }
         }
     }
-    let missing = missing.into_iter().map(|(node, count)| {
-        let what = format!("it does not vote in {count} groups in which it should");
-        problem(Some(node), what)
-    });
-    running.chain(leaving).chain(missing).collect()
+    for (node, count) in missing_votes {
+        problems.push(node_problem(
+            node,
+            format!("it does not vote in {count} groups in which it should"),
+        ));
+    }
+    problems
 }
 
 /// Returns the problems that keep the manager from applying the zone policies.
@@ -374,20 +420,27 @@ fn zone_problems(meta: &MetaState) -> Vec<Problem> {
     let Some(zones) = &meta.zones else {
         return Vec::new();
     };
-    let problem = |node, what| Problem {
-        node,
-        group: None,
-        what,
-    };
-    let policies = zones.groups.values().map(|group| &group.policy);
-    let spreads = !zones.nodes.is_empty() && policies.clone().any(|policy| policy.spread);
-    let paused = voters::paused(meta).filter(|_| spreads);
-    let paused = paused.map(|paused| problem(Some(paused.node()), paused.to_string()));
-    let mut empty: BTreeSet<_> = policies.flat_map(|it| &it.leader_zones).collect();
-    empty.retain(|zone| zones.nodes.values().all(|other| other != *zone));
-    let empty = empty.into_iter().map(|zone| {
-        let what = format!("zone {zone} is preferred for leaders, but no node is in it");
-        problem(None, what)
-    });
-    paused.chain(empty).collect()
+    let mut problems = Vec::new();
+
+    let spreads = !zones.nodes.is_empty() && zones.groups.values().any(|group| group.policy.spread);
+    if spreads {
+        for paused in voters::paused(meta) {
+            problems.push(node_problem(paused.node(), paused.to_string()));
+        }
+    }
+
+    let preferred: BTreeSet<_> = zones
+        .groups
+        .values()
+        .flat_map(|group| &group.policy.leader_zones)
+        .collect();
+    for zone in preferred {
+        let has_node = zones.nodes.values().any(|other| other == zone);
+        if !has_node {
+            problems.push(cluster_problem(format!(
+                "zone {zone} is preferred for leaders, but no node is in it"
+            )));
+        }
+    }
+    problems
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Reports;
-use crate::data::health::Vitals;
-use crate::node::watch::{LinkStanding, Liveness, MemberView, NodeReport};
+use crate::MetaState;
+use crate::data::health::{SymptomKind, Vitals};
+use crate::node::watch::{GroupView, LinkStanding, Liveness, MemberView, NodeReport};
 use crate::observation::peers::{Link, Table, Trouble};
-use crate::{GroupName, MetaState};
 
 /// Everything that the node with the status knows, apart from the reports.
 #[derive(Default)]
@@ -28,44 +28,56 @@ impl Observations {
     ) {
         let table = &mut self.table;
         for (&node, report) in reports {
-            let links = report.iter().flat_map(|it| &it.links);
-            let links = links.filter_map(|it| match it.standing {
-                LinkStanding::Up => Some((it.peer, Some(it.since))),
-                LinkStanding::Down(_) | LinkStanding::Parked(_) => Some((it.peer, None)),
-                _ => None,
-            });
-            table.links.insert(node, links.collect());
+            let links = report
+                .iter()
+                .flat_map(|report| &report.links)
+                .filter_map(|link| match link.standing {
+                    LinkStanding::Up => Some((link.peer, Some(link.since))),
+                    LinkStanding::Down(_) | LinkStanding::Parked(_) => Some((link.peer, None)),
+                    _ => None,
+                })
+                .collect();
+            table.links.insert(node, links);
         }
+
         for &node in meta.nodes.keys() {
-            // A node that only this one cannot reach still counts for the others.
-            let mut links = table.links.values().filter_map(|it| it.get(&node));
             let has_responded = reports.get(&node).is_some_and(Result::is_ok);
-            let is_alive = has_responded || links.any(Option::is_some);
+            // A node that only this one cannot reach still counts for the others.
+            let is_linked = table
+                .links
+                .values()
+                .any(|links| links.get(&node).is_some_and(Option::is_some));
+            let is_alive = has_responded || is_linked;
             table.rows.entry(node).or_default().link = if is_alive { Link::Up } else { Link::Down };
         }
     }
 
-    /// Records the trouble of a group's `member`. `has_responded` is whether its node has sent a
-    /// report, and `is_led` whether some replica in `replicas` is the leader.
+    /// Records the trouble of a `member` of `group`. `has_responded` is whether the member's node has
+    /// sent a report.
     pub(super) fn add_replica(
         &mut self,
-        (name, id): (&GroupName, u64),
-        (replicas, is_led): (&Reports<'_>, bool),
+        group: &GroupView,
+        replicas: &Reports<'_>,
         member: &MemberView,
         has_responded: bool,
     ) {
-        let (status, vitals) = (replicas.get(&member.node), self.vitals.get(&member.node));
-        let status = status.map(|it| &it.status);
-        let has_data = status.is_some_and(|it| it.last_log_index.or(it.applied_index).is_some());
-        let has_leader = is_led && member.liveness != Liveness::Dead;
+        let vitals = self.vitals.get(&member.node);
+        let has_data = replicas.get(&member.node).is_some_and(|replica| {
+            replica.status.last_log_index.is_some() || replica.status.applied_index.is_some()
+        });
+        let has_leader = group.leader.is_some() && member.liveness != Liveness::Dead;
         // A health report allows time for an election, which one instant of the metrics cannot.
-        let is_serving =
-            has_leader || replicas.is_empty() || vitals.is_some_and(|it| it.serves(name));
+        let is_serving = has_leader
+            || replicas.is_empty()
+            || vitals.is_some_and(|vitals| vitals.serves(&group.name));
         let is_current = has_responded
             && member.liveness != Liveness::Dead
-            && self.lag_max.is_none_or(|it| member.lag <= Some(it))
-            && !vitals.is_some_and(|it| it.has_symptom("restored"));
-        let trouble = if member.failure.is_some() || has_responded && !has_data {
+            && self
+                .lag_max
+                .is_none_or(|lag_max| member.lag <= Some(lag_max))
+            && !vitals.is_some_and(|vitals| vitals.reports(SymptomKind::Restored));
+
+        let trouble = if member.failure.is_some() || (has_responded && !has_data) {
             Trouble::Failed
         } else if !is_serving {
             Trouble::Stuck
@@ -74,6 +86,6 @@ impl Observations {
         } else {
             return;
         };
-        self.table.add_trouble(member.node, id, trouble);
+        self.table.add_trouble(member.node, group.id, trouble);
     }
 }

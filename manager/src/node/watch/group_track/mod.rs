@@ -54,22 +54,14 @@ impl GroupTrack {
     pub(crate) fn observe(&mut self, sample: GroupSample, now: Instant) -> Seen {
         let mut seen = Seen::default();
         self.compare(&sample, &mut seen);
-        let followers = sample.followers.as_ref().map(|followers| {
-            self.ends.note(now, sample.status.last_log_index);
-            let is_there = |node| followers.iter().any(|follower| follower.node == node);
-            self.followers.retain(|&node, _| is_there(node));
-            let reports = followers.iter();
-            let reports = reports.map(|follower| self.follow(&sample, follower, now, &mut seen));
-            let reports = reports.collect();
-            if let Some(Some(lowest)) = followers.iter().map(|it| it.matched).min() {
-                self.ends.forget(lowest);
+        let followers = match &sample.followers {
+            Some(followers) => Some(self.follow_all(&sample, followers, now, &mut seen)),
+            None => {
+                self.ends = LogEnds::default();
+                self.followers.clear();
+                None
             }
-            reports
-        });
-        if followers.is_none() {
-            self.ends = LogEnds::default();
-            self.followers.clear();
-        }
+        };
         self.last = Some(GroupReport {
             term: sample.term,
             dead_after: sample.dead_after,
@@ -87,49 +79,93 @@ impl GroupTrack {
     /// Adds an event for each difference from the previous sample, and counts new terms.
     fn compare(&mut self, sample: &GroupSample, seen: &mut Seen) {
         let status = &sample.status;
-        let (group, term) = (|| status.name.clone(), || status.term.clone());
         let last = self.last.as_ref();
         let events = &mut seen.events;
-        if let Some(known) = last.filter(|known| known.status.term != status.term) {
-            let terms = sample.term.zip(known.term);
-            seen.elections = terms.map_or(1, |(now, then)| now.saturating_sub(then));
+
+        if let Some(known) = last
+            && known.status.term != status.term
+        {
+            seen.elections = match (sample.term, known.term) {
+                (Some(term), Some(known_term)) => term.saturating_sub(known_term),
+                _ => 1,
+            };
             if let Some(term) = self.electing.take() {
-                let group = group();
-                events.push(Event::ElectionLost { group, term });
+                events.push(Event::ElectionLost {
+                    group: status.name.clone(),
+                    term,
+                });
             }
             if status.leader.is_none() {
-                self.electing = Some(term());
-                let (group, term) = (group(), term());
-                events.push(Event::ElectionStarted { group, term });
+                self.electing = Some(status.term.clone());
+                events.push(Event::ElectionStarted {
+                    group: status.name.clone(),
+                    term: status.term.clone(),
+                });
             }
         }
         if status.leader.is_some() {
             self.electing = None;
         }
-        let led = last.and_then(|known| known.status.leader);
-        if led != status.leader {
+
+        let known_leader = last.and_then(|known| known.status.leader);
+        if known_leader != status.leader {
             events.push(Event::LeaderChanged {
-                group: group(),
-                from: led,
+                group: status.name.clone(),
+                from: known_leader,
                 to: status.leader,
-                term: term(),
+                term: status.term.clone(),
             });
         }
-        let moved = last.is_some_and(|known| {
+
+        let has_new_membership = last.is_some_and(|known| {
             known.status.voters != status.voters || known.status.learners != status.learners
         });
-        if moved {
+        if has_new_membership {
             events.push(Event::MembershipChanged {
-                group: group(),
+                group: status.name.clone(),
                 voters: status.voters.clone(),
                 learners: status.learners.clone(),
             });
         }
-        let failed = last.is_some_and(|known| known.status.failure.is_some());
-        if let (false, Some(reason), false) = (failed, &status.failure, sample.closing) {
-            let (group, reason) = (group(), reason.clone());
-            events.push(Event::GroupFailed { group, reason });
+
+        let had_failed = last.is_some_and(|known| known.status.failure.is_some());
+        if let Some(reason) = &status.failure
+            && !had_failed
+            && !sample.closing
+        {
+            events.push(Event::GroupFailed {
+                group: status.name.clone(),
+                reason: reason.clone(),
+            });
         }
+    }
+
+    /// Updates and returns this leader's view of its `followers`.
+    fn follow_all(
+        &mut self,
+        sample: &GroupSample,
+        followers: &[FollowerSample],
+        now: Instant,
+        seen: &mut Seen,
+    ) -> Vec<FollowerReport> {
+        self.ends.note(now, sample.status.last_log_index);
+        self.followers
+            .retain(|&node, _| followers.iter().any(|follower| follower.node == node));
+        let reports = followers
+            .iter()
+            .map(|follower| self.follow(sample, follower, now, seen))
+            .collect();
+
+        // This is `None` while the progress of any follower is unknown.
+        let lowest = followers
+            .iter()
+            .map(|follower| follower.matched)
+            .min()
+            .flatten();
+        if let Some(lowest) = lowest {
+            self.ends.forget(lowest);
+        }
+        reports
     }
 
     /// Updates and returns this leader's view of one follower.
@@ -146,35 +182,46 @@ impl GroupTrack {
             since_acked,
         } = follower;
         let last = sample.status.last_log_index;
-        let new = Follower {
+        let known = self.followers.entry(node).or_insert(Follower {
             since: now,
             dead: false,
-        };
-        let known = self.followers.entry(node).or_insert(new);
+        });
+
         // A follower that never responded to this leader has been silent since it was first seen.
         let silent = since_acked.unwrap_or(now - known.since);
         // Without heartbeats, silence is normal for a follower that is up to date.
         let expects_ack = sample.config.enable_heartbeat || matched < last;
-        let liveness = match silent > sample.dead_after {
-            true if expects_ack => Liveness::Dead,
-            false if since_acked.is_some() => Liveness::Alive,
-            true | false => Liveness::Unknown,
+        let is_overdue = silent > sample.dead_after;
+        let liveness = if is_overdue && expects_ack {
+            Liveness::Dead
+        } else if !is_overdue && since_acked.is_some() {
+            Liveness::Alive
+        } else {
+            Liveness::Unknown
         };
         match liveness {
-            Liveness::Dead if !known.dead => seen.died.push((node, silent)),
-            Liveness::Alive if known.dead => seen.back.push(node),
+            Liveness::Dead if !known.dead => {
+                known.dead = true;
+                seen.died.push((node, silent));
+            }
+            Liveness::Alive if known.dead => {
+                known.dead = false;
+                seen.back.push(node);
+            }
             Liveness::Dead | Liveness::Alive | Liveness::Unknown => {}
         }
-        known.dead = liveness == Liveness::Dead || (known.dead && liveness == Liveness::Unknown);
-        let lacking = self.ends.lacking_since(matched);
-        let lag = lacking.map_or(Duration::ZERO, |at| now - at);
+
+        let lag = self
+            .ends
+            .lacking_since(matched)
+            .map_or(Duration::ZERO, |at| now - at);
         let entries = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
-        let answered = since_acked.is_some() || matched.is_some();
+        let has_responded = since_acked.is_some() || matched.is_some();
         FollowerReport {
             node,
             liveness,
             matched,
-            lag_entries: answered.then(|| entries(last).saturating_sub(entries(matched))),
+            lag_entries: has_responded.then(|| entries(last).saturating_sub(entries(matched))),
             lag: match liveness {
                 Liveness::Dead => lag.max(silent),
                 Liveness::Alive | Liveness::Unknown => lag,
