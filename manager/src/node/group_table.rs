@@ -55,6 +55,19 @@ enum RestingAs {
 }
 
 impl Groups {
+    /// Checks the facts that every change to the table must preserve.
+    fn debug_assert_consistent(&self) {
+        debug_assert_eq!(
+            self.names.len(),
+            self.by_name.len(),
+            "every slot has its own ID"
+        );
+        debug_assert!(
+            self.counts.resting_led <= self.counts.resting,
+            "the resting leaders are among the resting groups"
+        );
+    }
+
     /// Makes a resting group active.
     fn wake(&mut self, name: &GroupName) {
         if let Some(slot) = self.by_name.get_mut(name)
@@ -98,6 +111,7 @@ impl GroupTable {
             has_rested: false,
         };
         groups.by_name.insert(group, slot);
+        groups.debug_assert_consistent();
         Ok(Reservation {
             table: self,
             name: Some(name.clone()),
@@ -115,6 +129,7 @@ impl GroupTable {
             }
             groups.names.remove(&slot.id);
         }
+        groups.debug_assert_consistent();
     }
 
     /// Prevents further groups from starting.
@@ -216,6 +231,7 @@ impl GroupTable {
         if leads {
             groups.counts.resting_led += 1;
         }
+        groups.debug_assert_consistent();
     }
 
     /// Makes a resting group active again.

@@ -72,6 +72,7 @@ impl SyncingFile {
     fn poll_sync_if_due(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.unsynced >= SNAPSHOT_SYNC_BYTES {
             ready!(Pin::new(&mut self.file).poll_flush(context))?;
+            debug_assert!(self.sync.is_none(), "nothing is written during a sync");
             let handle = Arc::clone(&self.handle);
             self.sync = Some(spawn_blocking(move || handle.sync_data()));
             self.unsynced = 0;

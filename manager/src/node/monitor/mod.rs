@@ -359,6 +359,10 @@ impl Monitor {
             .filter(|sample| sample.status.failure.is_some() || has_clients(sample))
             .filter(|sample| !sample.closing)
             .collect();
+        debug_assert!(
+            samples.is_sorted_by_key(|sample| &sample.status.name),
+            "the lists of groups in a report must be sorted"
+        );
 
         let disks = lock(&self.state).disks.clone();
         let counts = table.counts();

@@ -33,6 +33,7 @@ impl LogEnds {
             });
         }
         self.ends.push_back((now, last));
+        debug_assert!(self.ends.len() <= ENDS_MAX, "the samples are bounded");
     }
 
     /// Returns the time at which the log first had an entry after the index `matched`, or `None` if

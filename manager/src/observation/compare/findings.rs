@@ -407,6 +407,7 @@ impl State {
             old.set_gauges(0);
         }
         if let Some(new) = mismatch {
+            debug_assert!(!new.doubts.is_empty(), "a mismatch names a replica");
             new.set_gauges(1);
             self.mismatches.insert(id, new);
         }

@@ -104,6 +104,10 @@ impl History {
             self.given_up = None;
             return false;
         }
+        debug_assert!(
+            (1..=STRIKES_MAX).contains(&given_up.count),
+            "the number of strikes is in range"
+        );
         now - given_up.latest < pause * 2_u32.pow(given_up.count - 1)
     }
 }

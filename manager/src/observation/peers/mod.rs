@@ -326,6 +326,10 @@ pub(crate) struct CarryingOut<'a> {
 impl Drop for CarryingOut<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.peers.state);
+        debug_assert!(
+            state.operations.contains_key(&self.id),
+            "an operation is listed while it has a guard"
+        );
         let Some(operation) = state.operations.get_mut(&self.id) else {
             return;
         };

@@ -176,6 +176,10 @@ impl Lateness {
     }
 
     fn update_usual(&mut self, round_trip: Duration) {
+        debug_assert!(
+            self.responses <= USUAL_RESPONSES,
+            "a period ends at its limit"
+        );
         if self.responses == USUAL_RESPONSES {
             self.previous_shortest = self.shortest;
             self.shortest = Duration::MAX;

@@ -79,6 +79,16 @@ impl OwnRoles {
             self.closed += 1;
         }
 
+        debug_assert_eq!(
+            self.changes.len(),
+            self.latest.len(),
+            "only the latest change of each group is kept"
+        );
+        debug_assert!(
+            self.closed <= self.latest.len(),
+            "every closed group is listed"
+        );
+
         let running = self.latest.len() - self.closed;
         if self.closed > running + CLOSED_GROUPS_MAX {
             self.forget_closed();

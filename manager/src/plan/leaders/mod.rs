@@ -173,8 +173,16 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
         let Some(cycle) = negative_cycle(nodes.len() + 1, &edges) else {
             break;
         };
+        debug_assert!(
+            cycle.iter().map(|edge| edge.cost).sum::<i64>() < 0,
+            "a cycle lowers the cost"
+        );
         for edge in cycle {
             if let Some(assignment) = edge.carried {
+                debug_assert_eq!(
+                    assignments[assignment].holder, nodes[edge.from],
+                    "a cycle moves each group at most once"
+                );
                 assignments[assignment].holder = nodes[edge.to];
             }
         }

@@ -339,6 +339,19 @@ impl<'a> Model<'a> {
 
     /// Adds `change` to the plan.
     pub(super) fn apply(&mut self, group: usize, change: Change) {
+        debug_assert!(
+            change
+                .from
+                .is_none_or(|from| self.groups[group].voters.contains(&from)),
+            "only a voter can lose its vote"
+        );
+        debug_assert!(
+            change
+                .to
+                .is_none_or(|to| !self.groups[group].voters.contains(&to)),
+            "a voter cannot gain a second vote"
+        );
+
         if let Some(from) = change.from {
             self.set_voter(group, from, false);
         }
