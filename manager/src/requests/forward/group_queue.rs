@@ -497,6 +497,7 @@ impl State {
     ) -> (Vec<Pending>, Option<Full>) {
         if let Some(Delay::Full { .. }) = self.delay
             && let Some(newest) = self.waiting.back()
+            && newest.bytes().is_some()
         {
             window.limit.record_waiting(newest.question.deadline);
         }
@@ -544,19 +545,19 @@ impl State {
     /// read would probably be late, and a proposal would end with an unknown outcome instead of a definite
     /// one.
     fn reserve(&self, request: &Pending, window: &Window, now: Instant) -> Duration {
-        let reserve = match &self.delay {
-            Some(Delay::Full { .. }) if request.is_read() => self.pace.read_reserve(),
-            _ if request.bytes().is_none() => return Duration::ZERO,
-            Some(Delay::Full { .. }) => window.limit.reserve(now),
-            Some(Delay::Behind { .. }) => self.pace.behind_reserve(request.timeout()),
-            Some(Delay::Missed {
-                reserve: Some(reserve),
-                ..
-            }) => *reserve,
-            _ => return Duration::ZERO,
+        let Some(delay) = &self.delay else {
+            return Duration::ZERO;
         };
         // A wrong estimate must not refuse a request that has hardly waited.
-        reserve.min(request.timeout() / 10 * 9)
+        let reserve_max = request.timeout() / 10 * 9;
+        let reserve = match delay {
+            Delay::Full { .. } if request.is_read() => self.pace.read_reserve(),
+            _ if request.bytes().is_none() => Duration::ZERO,
+            Delay::Full { .. } => window.limit.reserve(reserve_max, now),
+            Delay::Behind { .. } => self.pace.behind_reserve(request.timeout()),
+            Delay::Missed { reserve, .. } => reserve.unwrap_or_default(),
+        };
+        reserve.min(reserve_max)
     }
 
     /// Fails a `request` that will not be sent again, and explains that with `delay`.

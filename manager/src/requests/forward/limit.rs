@@ -69,7 +69,7 @@ pub(super) struct Limit {
     /// The longest time for which a proposal was in flight without being applied, since the latest
     /// one that was.
     overdue: Duration,
-    /// The last deadline among the requests that have had to wait, in any group.
+    /// The last deadline among the proposals of all groups, since proposals began to wait.
     last_deadline: Option<Instant>,
 }
 
@@ -92,27 +92,28 @@ impl Limit {
         self.latest.map(|latest| latest.at)
     }
 
-    /// Returns the time that a proposal should have left when it is admitted.
+    /// Returns the time that a proposal should have left when it is admitted, which is at most `max`.
     ///
     /// In an overload, each proposal is admitted with just this time left. If that is too short, none
     /// is applied, so only the overdue ones can show that the latency has risen. They at most double
     /// the reserve, because an outage must not cause all waiting proposals to be refused.
-    pub(super) fn reserve(&self, now: Instant) -> Duration {
+    pub(super) fn reserve(&self, max: Duration, now: Instant) -> Duration {
         let (Some(longest), Some(latest)) = (self.longest, self.latest) else {
             return Duration::ZERO;
         };
         let with_margin = |latency| self.overdue.clamp(latency, longest.latency * 2) * 3 / 2;
-        let reserve = with_margin(longest.latency);
+        let reserve = with_margin(longest.latency).min(max);
 
-        // If this would refuse every waiting request, a burst has ended. The latency is then unlikely to
+        // If this would refuse every waiting proposal, a burst has ended. The latency is then unlikely to
         // rise above its peak, and no other proposal could use the room.
         if self.last_deadline.is_some_and(|last| last <= now + reserve) {
-            return longest.latency.max(with_margin(latest.latency));
+            let shorter = longest.latency.max(with_margin(latest.latency));
+            return shorter.min(max);
         }
         reserve
     }
 
-    /// Records that a request with this `deadline` has to wait.
+    /// Records that a proposal with this `deadline` has to wait.
     pub(super) fn record_waiting(&mut self, deadline: Instant) {
         self.last_deadline = self.last_deadline.max(Some(deadline));
     }
@@ -123,6 +124,7 @@ impl Limit {
     /// for a moment, and the next queue would otherwise have no reserve if its first proposal failed.
     pub(super) const fn relax(&mut self) {
         self.base = None;
+        self.last_deadline = None;
     }
 
     /// Adjusts the limit. `in_flight` is the number of bytes in flight, including the sample's.
@@ -223,7 +225,7 @@ mod tests {
         latencies.map(|(millis, at)| {
             let now = start + at * MS;
             limit.update(sample(1, millis, false), 1, now);
-            limit.reserve(now).as_millis()
+            limit.reserve(Duration::MAX, now).as_millis()
         })
     }
 
@@ -235,20 +237,44 @@ mod tests {
 
     #[test]
     fn end_of_a_burst_needs_no_margin_above_an_earlier_peak() {
-        let mut limit = Limit::default();
         let now = Instant::now();
-        limit.update(sample(1, 1_400, false), 1, now);
-        limit.update(sample(1, 900, false), 1, now);
+        let mut limit = after_a_peak(now);
         limit.record_waiting(now + 2_100 * MS);
-        assert_eq!(limit.reserve(now), 1_400 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, now), 1_400 * MS);
 
         limit.update(sample(1, 1_200, false), 1, now);
-        assert_eq!(limit.reserve(now), 1_800 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, now), 1_800 * MS);
 
-        // One request that has the whole reserve left shows that the load continues.
+        // One proposal that has the whole reserve left shows that the load continues.
         limit.record_waiting(now + 2_101 * MS);
         limit.record_waiting(now + 2_100 * MS);
-        assert_eq!(limit.reserve(now), 2_100 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, now), 2_100 * MS);
+    }
+
+    /// Returns a limit whose latency has fallen from 1.4 s to 0.9 s.
+    fn after_a_peak(now: Instant) -> Limit {
+        let mut limit = Limit::default();
+        limit.update(sample(1, 1_400, false), 1, now);
+        limit.update(sample(1, 900, false), 1, now);
+        limit
+    }
+
+    #[test]
+    fn new_proposal_with_a_short_timeout_is_not_the_end_of_a_burst() {
+        let now = Instant::now();
+        let mut limit = after_a_peak(now);
+        limit.record_waiting(now + 2_000 * MS);
+        assert_eq!(limit.reserve(1_800 * MS, now), 1_800 * MS);
+    }
+
+    #[test]
+    fn patient_proposal_is_forgotten_with_its_queue() {
+        let now = Instant::now();
+        let mut limit = after_a_peak(now);
+        limit.record_waiting(now + 60_000 * MS);
+        limit.relax();
+        limit.record_waiting(now + 2_000 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, now), 1_400 * MS);
     }
 
     #[test]
@@ -262,7 +288,7 @@ mod tests {
         let mut limit = Limit::default();
         limit.update(sample(1, 2_000, false), 1, Instant::now());
         limit.relax();
-        assert_eq!(limit.reserve(Instant::now()), 3_000 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, Instant::now()), 3_000 * MS);
     }
 
     #[test]
@@ -281,7 +307,7 @@ mod tests {
                 ..sample(1, millis, false)
             };
             limit.update(sample, 1, now);
-            limit.reserve(now).as_millis()
+            limit.reserve(Duration::MAX, now).as_millis()
         });
         assert_eq!(reserves, [900, 900, 1_350, 1_800, 900]);
     }
