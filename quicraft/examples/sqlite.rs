@@ -212,9 +212,11 @@ fn is_allowed(context: &AuthContext<'_>) -> bool {
 
 /// Replaces the functions whose results would differ between replicas.
 fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Result<()> {
+    const ANY_ARGUMENTS: i32 = -1;
+
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     for name in ["random", "randomblob", "total_changes", "fts3_tokenizer"] {
-        sql.create_scalar_function(name, -1, flags, move |_| -> Result<u8> {
+        sql.create_scalar_function(name, ANY_ARGUMENTS, flags, move |_| -> Result<u8> {
             Err(refusal(format!("{name}() differs between replicas")))
         })?;
     }
@@ -243,7 +245,7 @@ fn replace_functions(sql: &Connection, progress: &Arc<Mutex<Progress>>) -> Resul
     ] {
         let original = Arc::clone(&original);
         let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
-        sql.create_scalar_function(name, -1, flags, move |call| {
+        sql.create_scalar_function(name, ANY_ARGUMENTS, flags, move |call| {
             let arguments: Vec<_> = (0..call.len()).map(|index| call.get_raw(index)).collect();
             if uses_clock(name, &arguments) {
                 return Err(refusal(format!(
@@ -343,6 +345,7 @@ fn watch_scripts(sql: &Connection, shared: &Arc<Mutex<Progress>>) -> Result<()> 
     }))?;
 
     let progress = Arc::clone(shared);
+    // SQLite interrupts the script once this returns `true`.
     let count_steps = move || {
         let mut progress = lock(&progress);
         progress.steps += u64::from(STEPS_PER_CHECK) * u64::from(progress.step_cost);
@@ -602,13 +605,15 @@ impl Database {
 
             lock(&self.progress).time = time;
             lock(&self.progress).row_bytes = row_bytes;
-            let results = run(sql, script, &self.progress);
+            let mut results = run(sql, script, &self.progress);
             let progress = std::mem::take(&mut *lock(&self.progress));
             sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
 
+            // Anything that followed the largest row ID may have depended on a random one.
+            if progress.has_last_id {
+                results = Err(refusal("the largest row ID is reserved"));
+            }
             let error = match results {
-                // Anything that followed may have depended on a random row ID.
-                _ if progress.has_last_id => refusal("the largest row ID is reserved"),
                 Err(error) => error,
                 Ok(results) => {
                     // The pragma ignores violations of the deferred keys of an older database.
@@ -622,7 +627,8 @@ impl Database {
 
             // A recursive statement whose row was too big starts again with a higher limit.
             let is_too_big = error.sqlite_error_code() == Some(ErrorCode::TooBig);
-            if !is_too_big || !progress.is_recursive || row_bytes == ROW_BYTES_MAX {
+            let can_retry = is_too_big && progress.is_recursive && row_bytes != ROW_BYTES_MAX;
+            if !can_retry {
                 let reason = explain(error)?;
                 return Ok(Err(reason));
             }
@@ -806,7 +812,8 @@ impl Queryable for Database {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = TestCluster::start(4, |node| {
-        node.durable_shards::<Database>("sql", 1, 8_192)
+        let cache_kib = 8_192;
+        node.durable_shards::<Database>("sql", 1, cache_kib)
             .queries::<Database>()
             .replicas("sql", 3)
     })

@@ -21,6 +21,14 @@ use crate::shard::{Factory, Families, Host, Types};
 /// How long the snapshot of one shard may make no progress during a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
+/// The shards that a backup must contain.
+#[derive(Clone, Copy)]
+enum Coverage {
+    Complete,
+    /// A shard that cannot provide a snapshot is left out.
+    Partial,
+}
+
 /// # Backups
 impl Node {
     /// Writes a backup of the whole cluster to the file `path`, while the cluster keeps serving
@@ -40,7 +48,7 @@ impl Node {
     /// If the future is dropped, `path` holds either its old contents or the complete backup.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
         self.check_all_declared()?;
-        self.write_backup(path.as_ref(), false).await
+        self.write_backup(path.as_ref(), Coverage::Complete).await
     }
 
     /// Writes a backup like [`Node::backup`], but leaves out each shard of which no replica can
@@ -56,24 +64,29 @@ impl Node {
     ///
     /// See [`Node::backup`].
     pub async fn backup_partial(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
-        self.write_backup(path.as_ref(), true).await
+        self.write_backup(path.as_ref(), Coverage::Partial).await
     }
 
     fn write_backup<'a>(
         &'a self,
         path: &'a Path,
-        is_partial: bool,
+        coverage: Coverage,
     ) -> BoxFuture<'a, Result<BackupSummary, Error>> {
         Box::pin(async move {
             let mut output = Output::create(path).await?;
             let manager = self.manager();
             let file = &mut output.file;
-            let summary = if is_partial {
-                manager
-                    .backup_partial(file, SNAPSHOT_TIMEOUT, |_| {})
-                    .await?
-            } else {
-                manager.backup(file, SNAPSHOT_TIMEOUT, |_| {}).await?
+            let summary = match coverage {
+                Coverage::Complete => {
+                    manager
+                        .backup(file, SNAPSHOT_TIMEOUT, |_progress| {})
+                        .await?
+                }
+                Coverage::Partial => {
+                    manager
+                        .backup_partial(file, SNAPSHOT_TIMEOUT, |_progress| {})
+                        .await?
+                }
             };
             output.finish().await?;
             Ok(summary)
@@ -110,12 +123,12 @@ impl NodeBuilder {
 
     fn restore_from<'a>(&'a self, backup: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let file = BackupFile::open(backup, |_, _| Ok(())).await?;
+            let file = BackupFile::open(backup, |_progress, _bytes| Ok(())).await?;
             let stopped = self.open_stopped().await?;
             let restore = async {
                 let recovery = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
                 let plan = recovery.plan(stopped.node).await?;
-                plan.run(|_| {}).await
+                plan.run(|_progress| {}).await
             };
             let restored = restore.await.map(drop);
             close(&stopped.storage, restored).await
@@ -164,7 +177,7 @@ impl NodeBuilder {
     ) -> Result<(), Error> {
         let mut files = Vec::new();
         for path in exports {
-            files.push(BackupFile::open(path, |_, _| Ok(())).await?);
+            files.push(BackupFile::open(path, |_progress, _bytes| Ok(())).await?);
         }
 
         let stopped = self.open_stopped().await?;
@@ -179,7 +192,7 @@ impl NodeBuilder {
             if !confirm(plan.report()) {
                 return Err(Error::from(Problem::NotConfirmed));
             }
-            plan.run(|_| {}).await?;
+            plan.run(|_progress| {}).await?;
             Ok(())
         };
         let recovered = recover.await;
@@ -314,7 +327,8 @@ impl Output {
             Ok(file) => file,
             Err(error) => {
                 drop(std::fs::remove_file(&partial));
-                return Err(Error::io("create", path)(error));
+                let to_error = Error::io("create", path);
+                return Err(to_error(error));
             }
         };
         Ok(Self {

@@ -46,7 +46,8 @@ pub(super) fn warn_of_missing_crl(store: &CredentialStore, files: &CredentialFil
 fn find(directory: &Path) -> Result<CredentialFiles, Error> {
     CredentialFiles::in_directory(directory).map_err(|error| match error {
         CredentialError::Read { source, .. } => {
-            Error::io("read the certificates in", directory)(source)
+            let to_error = Error::io("read the certificates in", directory);
+            to_error(source)
         }
         error => error.into(),
     })

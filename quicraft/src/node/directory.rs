@@ -56,7 +56,8 @@ impl DataDirectory {
 
         let mut options = LogStoreOptions::default();
         // A node that has joined a cluster must not start again with an empty log.
-        options.must_exist = incarnation.cluster_uid() != 0;
+        let has_joined = incarnation.cluster_uid() != 0;
+        options.must_exist = has_joined;
         let storage = Storage::open(raft, options)?;
 
         // An existing directory keeps the permissions that the operator has chosen.

@@ -31,7 +31,8 @@ impl Node {
     pub fn drain(&self, id: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + DRAIN_TIMEOUT;
-            let transfers = self.manager().drain_node(id, false, deadline).await?;
+            let is_forced = false;
+            let transfers = self.manager().drain_node(id, is_forced, deadline).await?;
             for transfer in transfers {
                 if let Err(error) = transfer.result {
                     return Err(Error::new(ErrorKind::Unavailable, error));

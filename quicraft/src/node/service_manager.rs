@@ -49,8 +49,8 @@ pub(super) async fn report_health(manager: &RaftManager) -> Infallible {
         let health = manager.health();
         let status = status_line(&health);
         let is_new = manager.transport().cluster_uid() == 0;
-        let ends_start =
-            !has_started && (health.is_ready() || (is_new && began.elapsed() >= FIRST_START));
+        let first_start_is_over = || is_new && began.elapsed() >= FIRST_START;
+        let ends_start = !has_started && (health.is_ready() || first_start_is_over());
 
         let mut states = Vec::new();
         if health.is_live() {

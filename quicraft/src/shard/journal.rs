@@ -122,7 +122,9 @@ fn replay_partial(tables: &mut Tables, mut input: &[u8]) -> io::Result<()> {
         }
         tables.header.time = time;
         let origin = origin(session, request);
-        tables.respond(origin, None, index, || applied.ok_or_else(invalid))?;
+        // The stored `bytes_max` alone repeats the decision on a request ID.
+        let ids_max = None;
+        tables.respond(origin, ids_max, index, || applied.ok_or_else(invalid))?;
     }
     tables.header = header;
     Ok(())

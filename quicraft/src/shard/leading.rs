@@ -78,7 +78,8 @@ impl Client {
     fn lead(&self) -> BoxFuture<'_, Result<Leadership<'_>, Error>> {
         async move {
             loop {
-                let replica = self.wait_for(None, || self.replica()).await?;
+                let deadline = None;
+                let replica = self.wait_for(deadline, || self.replica()).await?;
                 let (term, token) = tokio::select! {
                     biased;
                     () = self.slot().replaced(&replica) => continue,

@@ -111,11 +111,12 @@ impl<S: Queryable> Shard<S> {
     ) -> Result<Option<S::Output>, Error> {
         let run = |state: &GroupState, _index| {
             let state = state.get::<S>()?;
-            let output = replica
-                .encoding_cost
-                .try_in_place()
-                .map(|_permit| shield(|| state.query(query)));
-            Some(output)
+            // The outer `Option` tells `inspect` that the state has the right type.
+            let Some(_permit) = replica.encoding_cost.try_in_place() else {
+                return Some(None);
+            };
+            let output = shield(|| state.query(query));
+            Some(Some(output))
         };
         self.inspect(replica, deadline, run).await
     }

@@ -83,9 +83,8 @@ impl Pace {
             let step_by_uptime = counted.saturating_add(slack);
             let step_by_cluster_clock = shown.saturating_add(shown / SLEW);
             let slowest = steady - slack;
-            let fastest = self
-                .time
-                .saturating_add(step_by_uptime.max(step_by_cluster_clock));
+            let longest_step = step_by_uptime.max(step_by_cluster_clock);
+            let fastest = self.time.saturating_add(longest_step);
 
             let desired = steady.clamp(reading.time, latest);
             desired.clamp(slowest, fastest)

@@ -27,7 +27,9 @@ impl Usage {
             return self.ids + free.div_ceil(ID_BYTES);
         }
         // A full table accepts IDs again once enough of them have expired.
-        let fitting = (u128::from(bytes_max) * u128::from(self.ids)).div_ceil(self.bytes.into());
+        // This divides the limit by the average size of an ID, but multiplies first to stay exact.
+        let product = u128::from(bytes_max) * u128::from(self.ids);
+        let fitting = product.div_ceil(u128::from(self.bytes));
         u64::try_from(fitting).unwrap_or(u64::MAX)
     }
 }

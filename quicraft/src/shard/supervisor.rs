@@ -48,6 +48,7 @@ impl Supervisor {
         }
 
         let state = raft.metrics().borrow_watched().running_state.clone();
+        let has_log_failed = || self.host.storage.log().failed().now_or_never().is_some();
         let source: FactoryError = match (machine.failure(), state) {
             (Some(error), _) => error.clone().into(),
             (None, Err(Fatal::Stopped)) => match self.group.check_serving() {
@@ -56,7 +57,7 @@ impl Supervisor {
                 _ => return,
             },
             // A failure of the log is reported once, for the whole node.
-            (None, _) if self.host.storage.log().failed().now_or_never().is_some() => return,
+            (None, _) if has_log_failed() => return,
             (None, Err(fatal)) => fatal.into(),
             // A Raft that panics does not record its state.
             (None, Ok(())) => Fatal::<Types>::Panicked.into(),

@@ -54,7 +54,7 @@ impl Header {
     /// time.
     pub(super) fn advance(&mut self, stamp: Stamp) {
         let is_restore = stamp.cluster != 0 && stamp.cluster != self.cluster;
-        let time = match stamp.time {
+        let stamped_time = match stamp.time {
             Time::Paced(reading) => {
                 let mut pace = self.current_pace().advance(reading);
                 // A restore has lost leases anyway, and relies on higher fencing tokens instead.
@@ -62,24 +62,31 @@ impl Header {
                     pace.time = pace.time.max(reading.time);
                 }
                 self.pace = Some(pace);
-                pace.time
+                Some(pace.time)
             }
-            Time::Plain(time) if self.pace.is_none() => time.get(),
+            Time::Plain(time) if self.pace.is_none() => Some(time.get()),
             // A new leader may not have known yet that the shard has moved on to format 3.
-            Time::Plain(_) | Time::None => 0,
+            Time::Plain(_) | Time::None => None,
         };
 
         self.tick();
-        self.time = self.time.max(time);
+        if let Some(time) = stamped_time {
+            self.time = self.time.max(time);
+        }
         if is_restore {
             self.cluster = stamp.cluster;
             self.restored_at = self.time;
         }
     }
 
+    /// Returns whether any entry has given the shard a time.
+    pub(super) const fn has_time(&self) -> bool {
+        self.time != 0
+    }
+
     /// Moves the time forward by a microsecond, if the shard has a time.
     pub(super) fn tick(&mut self) {
-        if self.time != 0 {
+        if self.has_time() {
             self.time = self.time.saturating_add(1);
         }
     }
@@ -220,5 +227,6 @@ fn read_length(input: &mut dyn Read) -> io::Result<u64> {
 fn read_value<T: Serialize + DeserializeOwned>(length: u64, input: &mut dyn Read) -> io::Result<T> {
     let mut bytes = LargeBuffer::default();
     io::copy(&mut input.take(length), &mut bytes)?;
-    LargeValue::decode_all(&bytes, |_| false).map_err(io::Error::other)
+    let may_ignore = |_field: &str| false;
+    LargeValue::decode_all(&bytes, may_ignore).map_err(io::Error::other)
 }

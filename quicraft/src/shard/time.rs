@@ -42,6 +42,7 @@ pub(super) fn era_of(cluster: &MetaState, group: GroupId) -> u64 {
     )]
     let short_id = cluster.uid as u64;
     let repair_id = repair.map_or(0, |repair| repair.operation);
+    // The sum must not be 0, which would mean that nothing has been lost.
     short_id.wrapping_add(repair_id).max(1)
 }
 
@@ -82,7 +83,7 @@ impl ShardClock {
         if self.has_time.load(Ordering::Relaxed) {
             return true;
         }
-        let is_running = self.state.latest().header.time != 0 || has_time(&self.meta.state());
+        let is_running = self.state.latest().header.has_time() || has_time(&self.meta.state());
         self.has_time.fetch_or(is_running, Ordering::Relaxed);
         is_running
     }
@@ -106,7 +107,8 @@ impl ShardClock {
     fn plain_time(&self, now: SystemTime) -> NonZeroU64 {
         let latest = self.state.latest();
         let elapsed = micros_in(latest.at.elapsed());
-        let steady = latest.header.time.saturating_add(elapsed - elapsed / SLEW);
+        let slowest_step = elapsed - elapsed / SLEW;
+        let steady = latest.header.time.saturating_add(slowest_step);
         let time = micros_of(now).max(steady).min(TIME_MAX);
         NonZeroU64::new(time).unwrap_or(NonZeroU64::MIN)
     }

@@ -45,6 +45,7 @@ impl Timers<'_> {
     /// Waits for whatever keeps the next timer from firing, or else fires it.
     async fn step(&mut self) {
         let Some(term) = self.group.leading_term() else {
+            // This waits until the replica leads.
             self.group.leadership_change(None).await;
             return;
         };
@@ -75,7 +76,9 @@ impl Timers<'_> {
                     Box::pin(self.fire()).await;
                     return;
                 }
-                Duration::from_micros(left - left / SLEW).min(WAIT_MAX)
+                // The shard's time may run slightly faster than this node's clock.
+                let shortest_wait = left - left / SLEW;
+                Duration::from_micros(shortest_wait).min(WAIT_MAX)
             }
             _ => CLOCK_POLL_INTERVAL,
         };

@@ -266,14 +266,17 @@ impl TestCluster {
             // A node that has just started may be ready before all its links are up.
             drop(timeout(LINK_TIMEOUT, linked(&nodes, &cluster)).await);
 
-            let comparable = cluster.groups.iter().filter(|&(name, group)| {
+            let mut comparable = BTreeSet::new();
+            for (name, group) in &cluster.groups {
                 let serving_voters = failed_shards
                     .iter()
                     .filter(|(id, failed)| group.voters.contains(id) && !failed.contains_key(name))
                     .count();
-                serving_voters >= 2 && serving_voters > group.voters.len() / 2
-            });
-            let names = GroupSelection::Some(comparable.map(|(name, _)| name.clone()).collect());
+                if serving_voters >= 2 && serving_voters > group.voters.len() / 2 {
+                    comparable.insert(name.clone());
+                }
+            }
+            let names = GroupSelection::Some(comparable);
 
             let deadline = Instant::now() + FORMATION_TIMEOUT;
             for group in first.manager().compare_replicas(names, deadline).await {
@@ -320,7 +323,7 @@ impl TestCluster {
         let reason = Error::from(Problem::Stopped { node: id });
         drop(node.host().stopped.set(reason));
         let stopped = node.shutdown().await;
-        self.block(None);
+        self.apply_partition();
         stopped
     }
 
@@ -396,7 +399,7 @@ impl TestCluster {
     /// Drops all packets between `nodes` and the other nodes. This replaces any earlier partition.
     pub fn partition(&mut self, nodes: impl IntoIterator<Item = u64>) {
         self.isolated = nodes.into_iter().collect();
-        self.block(None);
+        self.apply_partition();
     }
 
     /// Ends the partition.
@@ -436,8 +439,14 @@ impl TestCluster {
             node: None,
         };
         self.members.insert(id, member);
-        self.block(None);
+        self.apply_partition();
         Ok(id)
+    }
+
+    /// Blocks only the paths that cross the partition.
+    fn apply_partition(&self) {
+        let silent = None;
+        self.block(silent);
     }
 
     /// Blocks the paths that cross the partition, and all paths from the node `silent`.

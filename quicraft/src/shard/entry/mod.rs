@@ -40,8 +40,18 @@ const HAS_TIME: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
 const KNOWN_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
 /// The size of the longest header with its optional fields. A typical header has 45 bytes.
-const HEADER_BYTES_MAX: usize =
-    (1 + 8 + 3 * 9) + 1 + 9 + (16 + 2 * 9) + 2 * 9 + (2 * 9 + 1 + 8) + 9;
+const HEADER_BYTES_MAX: usize = {
+    // The longest encoding of a `u64`.
+    let integer = 9;
+    let header = 1 + 8 + 3 * integer;
+    let flags = 1;
+    let release = integer;
+    let request = 16 + 2 * integer;
+    let reading = 3 * integer + 1 + 8;
+    let ids_max = integer;
+    let cluster = integer;
+    header + flags + release + request + reading + ids_max + cluster
+};
 
 /// The capacity of [`BUFFER`]. A longer value keeps the memory into which it was encoded.
 const BUFFER_BYTES: usize = 4 << 10;

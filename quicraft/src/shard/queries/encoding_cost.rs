@@ -62,7 +62,7 @@ impl EncodingCost {
         }
     }
 
-    /// Returns whether the next query should run in place.
+    /// Returns whether the next query should run in place. Each call counts towards the next sample.
     pub(in crate::shard) fn is_too_high(&self) -> bool {
         if self.costly_outputs.load(Ordering::Relaxed) < COSTLY_OUTPUTS_MIN {
             return false;
