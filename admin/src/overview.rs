@@ -525,13 +525,22 @@ fn is_departing(node: u64, state: &MetaState) -> bool {
 
 /// Returns whether some of the `nodes` have a link to `node`, and others have failed to establish one.
 fn is_hidden(node: u64, nodes: &[NodeView]) -> bool {
-    let mut links = nodes
+    let links = nodes
         .iter()
         .filter_map(|view| view.reach.report())
         .flat_map(|report| &report.links)
         .filter(|link| link.peer == node);
-    links.clone().any(|link| link.standing == LinkStanding::Up)
-        && links.any(|link| matches!(link.standing, LinkStanding::Down(_)))
+
+    let mut is_any_up = false;
+    let mut is_any_down = false;
+    for link in links {
+        match link.standing {
+            LinkStanding::Up => is_any_up = true,
+            LinkStanding::Down(_) => is_any_down = true,
+            _ => {}
+        }
+    }
+    is_any_up && is_any_down
 }
 
 impl GroupSeen {
@@ -611,17 +620,23 @@ impl MemberSeen {
     }
 
     fn new(view: &MemberView, role: Option<GroupRole>, leader: Option<u64>) -> Self {
-        let role = match role {
-            _ if leader == Some(view.node) => Role::Leader,
-            Some(GroupRole::Voter) => Role::Voter,
-            Some(_) => Role::Learner,
-            None => Role::Joining,
+        let role = if leader == Some(view.node) {
+            Role::Leader
+        } else {
+            match role {
+                Some(GroupRole::Voter) => Role::Voter,
+                Some(_) => Role::Learner,
+                None => Role::Joining,
+            }
         };
-        let life = match view.liveness {
-            _ if view.failure.is_some() => Life::Failed,
-            Liveness::Alive => Life::Alive,
-            Liveness::Dead => Life::Dead,
-            _ => Life::Unknown,
+        let life = if view.failure.is_some() {
+            Life::Failed
+        } else {
+            match view.liveness {
+                Liveness::Alive => Life::Alive,
+                Liveness::Dead => Life::Dead,
+                _ => Life::Unknown,
+            }
         };
         Self {
             node: view.node,

@@ -151,7 +151,8 @@ async fn bind_socket(directory: &Path) -> io::Result<tokio::net::UnixListener> {
     socket.bind(path)?;
     // No client can connect before `listen`, so the default permissions never apply.
     fs::set_permissions(path, Permissions::from_mode(0o600)).await?;
-    socket.listen(128)
+    let backlog = 128;
+    socket.listen(backlog)
 }
 
 #[cfg(not(unix))]
@@ -189,20 +190,32 @@ impl Listener for tokio::net::UnixListener {
 async fn accept<L: Listener>(listener: &L) -> (L::Stream, bool) {
     loop {
         let mut is_scarce = false;
-        let accepted = poll_fn(|cx| {
-            let polled = with_reserve(|| match listener.poll_stream(cx) {
-                Poll::Ready(Err(error)) => {
-                    is_scarce |= is_exhausted(&error);
-                    Err(error)
-                }
-                polled => Ok(polled),
-            });
-            polled.unwrap_or_else(|error| Poll::Ready(Err(error)))
-        });
+        let accepted = poll_fn(|cx| poll_with_reserve(listener, cx, &mut is_scarce));
         match accepted.await {
             Ok(stream) => return (stream, is_scarce),
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
+    }
+}
+
+/// Polls for a connection. If the file descriptors are used up, this sets `is_scarce` and tries
+/// again with a reserved one.
+fn poll_with_reserve<L: Listener>(
+    listener: &L,
+    cx: &mut Context<'_>,
+    is_scarce: &mut bool,
+) -> Poll<io::Result<L::Stream>> {
+    // `with_reserve` needs the error outside the `Poll`.
+    let attempt = with_reserve(|| match listener.poll_stream(cx) {
+        Poll::Ready(Err(error)) => {
+            *is_scarce |= is_exhausted(&error);
+            Err(error)
+        }
+        polled => Ok(polled),
+    });
+    match attempt {
+        Ok(polled) => polled,
+        Err(error) => Poll::Ready(Err(error)),
     }
 }
 

@@ -30,6 +30,7 @@ pub fn millis(time: Duration) -> u64 {
 pub fn confirm() -> bool {
     eprintln!("Type yes to continue:");
     let mut line = String::new();
-    let read = io::stdin().lock().take(64).read_line(&mut line);
+    let bytes_max = 64;
+    let read = io::stdin().lock().take(bytes_max).read_line(&mut line);
     read.is_ok() && line.trim() == "yes"
 }

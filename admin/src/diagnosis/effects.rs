@@ -39,6 +39,7 @@ pub(super) enum Effect {
 
 impl Effect {
     pub(super) fn severity(self) -> Severity {
+        // The variants are ordered from worst to mildest.
         if self <= Self::LockedOut {
             Severity::Critical
         } else {
@@ -127,10 +128,10 @@ impl Effects {
     /// Describes one effect without naming its groups, which are counted out of `total` if that is
     /// given.
     pub(super) fn describe(&self, effect: Effect, total: Option<usize>) -> String {
-        let Subjects { groups, nodes } = &self.subjects.get(&effect).cloned().unwrap_or_default();
+        let subjects = self.subjects.get(&effect).cloned().unwrap_or_default();
         let [one, many] = effect.predicates();
-        match (groups.len(), total) {
-            (0, _) => nodes_do(nodes, one, many),
+        match (subjects.groups.len(), total) {
+            (0, _) => nodes_do(&subjects.nodes, one, many),
             (1, None | Some(1)) => format!("1 group {one}"),
             (1, Some(total)) => format!("1 of {total} groups {one}"),
             (count, None) => format!("{count} groups {many}"),

@@ -77,7 +77,10 @@ fn is_led(health: &Health, group: &GroupName) -> bool {
         Reason::GroupFailed { groups, .. } | Reason::Contradicted { groups } => is_in(groups),
         _ => false,
     };
-    !is_in(&health.groups_without_leader) && !health.reasons.iter().any(has_failed)
+    if is_in(&health.groups_without_leader) {
+        return false;
+    }
+    !health.reasons.iter().any(has_failed)
 }
 
 /// Returns the metrics of this process in the Prometheus text format.

@@ -47,6 +47,7 @@ impl ReportFiles {
 impl Diagnostics for ReportFiles {
     fn file(&self, name: &str) -> Option<String> {
         match name {
+            // Events are numbered from 1, so this includes all of them.
             "events.json" => serde_json::to_string(&self.events.after(0)).ok(),
             "metrics.txt" => self.application.metrics(),
             "settings.txt" => Some(self.settings()),

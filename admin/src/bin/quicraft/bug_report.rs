@@ -112,7 +112,8 @@ async fn collect(session: &Session) -> Result<Report, Failure> {
         .unwrap_or_else(|| Diagnosis::of(&overview));
 
     let mut report = Report::default();
-    let status = status::render(&overview, &diagnosis, true);
+    let is_verbose = true;
+    let status = status::render(&overview, &diagnosis, is_verbose);
     report.add("status.txt", Ok(printable(&status) + "\n"));
     report.add("versions.txt", Ok(printable(&versions(&overview))));
     report.add("overview.json", Ok(json_file(overview_json)));

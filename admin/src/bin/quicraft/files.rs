@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quicraft_admin::backup::{self, contents, describe, is_standard_stream, print_written};
-use quicraft_manager::backup::BackupSummary;
+use quicraft_manager::backup::{BackupProgress, BackupSummary};
 use serde_json::{Value, json};
 
 use crate::session::{Failure, Session, list};
@@ -14,7 +14,8 @@ pub(crate) async fn backup(
     is_partial: bool,
 ) -> Result<(), Failure> {
     let client = session.client()?;
-    let download = async { backup::download(&client, path, is_partial, &mut |_, _| Ok(())).await };
+    let download =
+        async { backup::download(&client, path, is_partial, &mut accept_any_snapshot()).await };
     // Dropping the download removes its temporary file.
     let summary = tokio::select! {
         biased;
@@ -57,8 +58,13 @@ async fn signalled() -> std::io::Result<()> {
     tokio::signal::ctrl_c().await
 }
 
+/// Accepts any snapshot, because only the application knows the format of its snapshots.
+fn accept_any_snapshot() -> impl FnMut(BackupProgress<'_>, &[u8]) -> std::io::Result<()> {
+    |_, _| Ok(())
+}
+
 pub(crate) async fn verify(session: &Session, path: &Path) -> Result<(), Failure> {
-    let summary = backup::verify(path, &mut |_, _| Ok(())).await?;
+    let summary = backup::verify(path, &mut accept_any_snapshot()).await?;
     let verdict = match summary.missing().next() {
         None => "The backup is intact".to_owned(),
         Some(_) => format!(

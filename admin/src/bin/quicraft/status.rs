@@ -46,7 +46,8 @@ pub(crate) async fn run(
             Severity::Critical => 2,
         }));
     }
-    if overview.groups.is_empty() || !overview.groups.iter().all(GroupSeen::is_served) {
+    let are_all_served = overview.groups.iter().all(GroupSeen::is_served);
+    if overview.groups.is_empty() || !are_all_served {
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
@@ -58,10 +59,10 @@ pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: boo
         Severity::Warning => "WARNING",
         Severity::Critical => "CRITICAL",
     };
-    let mut lines = wrap(&format!("{severity}: {}", diagnosis.headline), "", "");
-    lines.extend(wrap(&diagnosis.tolerance, "", ""));
+    let mut lines = paragraph(&format!("{severity}: {}", diagnosis.headline));
+    lines.extend(paragraph(&diagnosis.tolerance));
     let activities = activities(overview, is_verbose);
-    let source = wrap(&describe_source(overview), "", "");
+    let source = paragraph(&describe_source(overview));
 
     // The table of nodes has a blank line and a header, and may end with the number of nodes left
     // out.
@@ -270,6 +271,11 @@ fn bytes(number: u64) -> String {
         rounded = 1;
     }
     format!("{rounded} {unit}")
+}
+
+/// Breaks `text` into lines that fit the screen, without indenting them.
+fn paragraph(text: &str) -> Vec<String> {
+    wrap(text, "", "")
 }
 
 /// Breaks `text` into lines that fit the screen. The first line starts with `first`, and the others

@@ -57,13 +57,14 @@ impl Cause {
 
     /// Returns whether this cause accounts for the trouble of `group`.
     fn explains(&self, overview: &Overview, group: &GroupName, verdict: &GroupVerdict) -> bool {
-        if !verdict
+        let impairs_voter = verdict
             .impaired()
-            .any(|voter| self.nodes.contains(&voter.node))
-        {
+            .any(|voter| self.nodes.contains(&voter.node));
+        if !impairs_voter {
             return false;
         }
-        if !self.groups.is_empty() && !self.groups.contains(group) {
+        let concerns_group = self.groups.is_empty() || self.groups.contains(group);
+        if !concerns_group {
             return false;
         }
         if self.is_silence && !verdict.is_served() {

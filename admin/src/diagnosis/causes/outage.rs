@@ -89,8 +89,12 @@ impl<'a> Outage<'a> {
     /// Returns whether only the doubtful nodes could give `group` its majority back.
     fn depends_on_doubtful(&self, group: &GroupSeen) -> bool {
         let expected = revived(&group.verdict(), |node| self.returning.contains(&node));
-        !expected.can_commit()
-            && revived(&expected, |node| self.doubtful.contains(&node)).is_served()
+        if expected.can_commit() {
+            return false;
+        }
+
+        let best_case = revived(&expected, |node| self.doubtful.contains(&node));
+        best_case.is_served()
     }
 
     /// Returns the broken nodes that vote in a group that is down.
