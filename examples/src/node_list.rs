@@ -74,7 +74,8 @@ fn parse(text: &str) -> Result<BTreeMap<NodeId, PeerAddress>, NodeListError> {
             [] => continue,
             [id, address] => (id, address),
             _ => {
-                let text = written.chars().take(80).collect();
+                let quoted_chars_max = 80;
+                let text = written.chars().take(quoted_chars_max).collect();
                 return Err(NodeListError::Malformed { line, text });
             }
         };

@@ -128,8 +128,8 @@ impl Calls {
 /// peers, and alternate between the control lane and the call lane. After a delay, the missed calls
 /// are sent in a burst.
 async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
-    let mut ticks =
-        interval(Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(u32::MAX));
+    let per_second = u32::try_from(per_second).unwrap_or(u32::MAX);
+    let mut ticks = interval(Duration::from_secs(1) / per_second);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let turns = peers
         .iter()
@@ -137,6 +137,7 @@ async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
     let mut calls = JoinSet::new();
     for (number, (peer, lane)) in (0_u64..).zip(turns.cycle()) {
         ticks.tick().await;
+        // Remove the finished calls, so that only those in flight are counted.
         while calls.try_join_next().is_some() {}
         if calls.len() >= IN_FLIGHT {
             counters.record(Err(EchoError::TooManyInFlight));
@@ -151,7 +152,9 @@ async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
 async fn call(peer: &Peer, lane: CallLane, number: u64) -> Result<Duration, EchoError> {
     let started = Instant::now();
     let body = Bytes::copy_from_slice(&number.to_le_bytes());
-    let request = Request::new(ECHO, 0, body.clone());
+    // The echo service has only one method.
+    let method = 0;
+    let request = Request::new(ECHO, method, body.clone());
     match peer.call(lane, request, started + DEADLINE).await {
         Ok(response) if response == body => Ok(started.elapsed()),
         Ok(response) => Err(EchoError::WrongResponse {

@@ -276,13 +276,17 @@ impl DataFolder {
     }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FolderError {
-    let path = path.to_owned();
-    move |source| FolderError::Io {
+fn io_error(action: &'static str, path: &Path, source: io::Error) -> FolderError {
+    FolderError::Io {
         action,
-        path,
+        path: path.to_owned(),
         source,
     }
+}
+
+/// Returns [`io_error`] as a function for `map_err`.
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+    move |source| io_error(action, path, source)
 }
 
 /// Reads the directory's `identity.toml`, or returns `None` if the file does not exist. Fails if
@@ -292,7 +296,7 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("read", &path)(error)),
+        Err(error) => return Err(io_error("read", &path, error)),
     };
     let found: Stamp = toml::from_str(&text).map_err(|source| FolderError::Damaged {
         path,
@@ -325,7 +329,7 @@ fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("read", folder)(error)),
+        Err(error) => return Err(io_error("read", folder, error)),
     };
     for entry in entries {
         let name = entry.map_err(failed("read", folder))?.file_name();
@@ -351,7 +355,7 @@ fn take_lock(folder: &Path) -> Result<File, FolderError> {
         Err(TryLockError::WouldBlock) => Err(FolderError::InUse {
             path: folder.to_owned(),
         }),
-        Err(TryLockError::Error(error)) => Err(failed("lock", &path)(error)),
+        Err(TryLockError::Error(error)) => Err(io_error("lock", &path, error)),
     }
 }
 
@@ -364,8 +368,8 @@ fn temporary_stamp() -> String {
 fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     let path = folder.join(STAMP);
     let temporary = folder.join(temporary_stamp());
-    let text =
-        toml::to_string(stamp).map_err(|error| failed("write", &path)(io::Error::other(error)))?;
+    let text = toml::to_string(stamp)
+        .map_err(|error| io_error("write", &path, io::Error::other(error)))?;
     let write = || -> io::Result<()> {
         let mut file = File::create(&temporary)?;
         file.write_all(text.as_bytes())?;

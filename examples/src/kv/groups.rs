@@ -126,7 +126,8 @@ impl Groups {
         name: GroupName,
         id: u64,
     ) -> Result<(), OpenError> {
-        if manager.operations(&name).is_ok() {
+        let is_running = manager.operations(&name).is_ok();
+        if is_running {
             return Ok(());
         }
         let spec = self.spec(name, id, Arc::clone(&self.raft)).await?;
@@ -196,9 +197,11 @@ async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, store: Store, id: 
             },
         };
         let Ok(_claim) = claim else { return };
-        if raft.trigger().snapshot().await.is_err() || made.changed().await.is_err() {
+        let Ok(()) = raft.trigger().snapshot().await else {
             return;
-        }
+        };
+        // Hold the claim on disk space until the snapshot has been built.
+        let Ok(()) = made.changed().await else { return };
     }
 }
 

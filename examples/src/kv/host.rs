@@ -242,6 +242,7 @@ impl KvHost {
         let is_linked = |node: u64| {
             NodeId::new(node).is_ok_and(|node| self.manager.transport().peer(node).is_linked())
         };
+        // `true` is greater than `false`, so this prefers a linked node.
         let node = voters.iter().max_by_key(|&&node| is_linked(node))?;
         Some(state.nodes.get(node)?.record.data.clone())
     }
@@ -250,10 +251,15 @@ impl KvHost {
     /// includes a removal that happened while the node was offline, once a peer has reported it.
     fn is_leaving(&self) -> bool {
         let standing = self.cluster.state().standing(self.config.node);
-        matches!(
+        if matches!(
             standing,
             Some(NodeStanding::Leaving | NodeStanding::Removed)
-        ) || self.manager.excluded().now_or_never().is_some()
+        ) {
+            return true;
+        }
+
+        // This future is ready once the node has been excluded.
+        self.manager.excluded().now_or_never().is_some()
     }
 
     /// Checks that a majority of the group `id` has room for more data.

@@ -167,6 +167,7 @@ async fn until_stopped<N: Runs>(
     tokio::pin!(running);
     tokio::select! {
         ended = &mut running => return Ok(ended?),
+        // Dropping the sender completes `stopping`.
         () = stop_requested => drop(stop),
     }
     match tokio::time::timeout(STOP, running).await {
@@ -184,7 +185,11 @@ fn stdin_ends() -> std::io::Result<oneshot::Receiver<()>> {
         .spawn(move || {
             let mut ignored = [0; 64];
             let mut stdin = std::io::stdin().lock();
-            while matches!(stdin.read(&mut ignored), Ok(1..)) {}
+            while let Ok(length) = stdin.read(&mut ignored) {
+                if length == 0 {
+                    break;
+                }
+            }
             drop(ended);
         })?;
     Ok(ends)

@@ -84,7 +84,7 @@ impl GroupLog {
     async fn keep(&self, field: u8, record: Vec<u8>) -> io::Result<()> {
         let group = self.group;
         self.store
-            .write(true, move |tables| {
+            .write_synced(move |tables| {
                 tables
                     .open_table(RECORDS)?
                     .insert((group, field), record.as_slice())?;
@@ -151,7 +151,7 @@ impl GroupLog {
         }
         let group = self.group;
         self.store
-            .write(true, move |tables| {
+            .write_synced(move |tables| {
                 let mut log = tables.open_table(LOG)?;
                 for (index, entry) in &rows {
                     log.insert((group, *index), entry.as_slice())?;
@@ -178,7 +178,7 @@ impl GroupLog {
 
     async fn remove(&self, rows: RangeInclusive<(u64, u64)>) -> io::Result<()> {
         self.store
-            .write(true, move |tables| {
+            .write_synced(move |tables| {
                 Ok(tables.open_table(LOG)?.retain_in(rows, |_, _| false)?)
             })
             .await

@@ -110,7 +110,7 @@ impl GroupMachine {
         let group = self.group;
         let row = bytes.clone();
         self.store
-            .write(true, move |tables| {
+            .write_synced(move |tables| {
                 tables
                     .open_table(RECORDS)?
                     .insert((group, SNAPSHOT), row.as_slice())?;
@@ -126,7 +126,7 @@ impl GroupMachine {
         let group = self.group;
         let state = encode(&applied)?;
         self.store
-            .write(true, move |tables| {
+            .write_synced(move |tables| {
                 let mut data = tables.open_table(DATA)?;
                 data.retain_in(all(group), |_, _| false)?;
                 for (key, value) in &rows {
@@ -234,7 +234,7 @@ impl GroupMachine {
         let state = encode(&applied).map_err(failed)?;
         // No sync is needed: after a crash, the entries are applied again from the log.
         self.store
-            .write(false, move |tables| write(tables, group, &state, &puts))
+            .write_unsynced(move |tables| write(tables, group, &state, &puts))
             .await
             .map_err(failed)?;
         *self.shared() = applied;

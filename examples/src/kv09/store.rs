@@ -83,25 +83,35 @@ impl Store {
         })
     }
 
+    /// Commits `work`, and waits until the commit is synced to disk.
+    pub(super) async fn write_synced(
+        &self,
+        work: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
+    ) -> io::Result<()> {
+        let synced = true;
+        self.write(synced, Box::new(work)).await
+    }
+
+    /// Commits `work` without syncing it to disk.
+    pub(super) async fn write_unsynced(
+        &self,
+        work: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
+    ) -> io::Result<()> {
+        let synced = false;
+        self.write(synced, Box::new(work)).await
+    }
+
     /// Runs `work` in a write transaction, and waits until the transaction is committed. If
     /// `synced` is `true`, also waits until the commit is synced to disk.
     ///
     /// # Errors
     ///
     /// Fails if this or an earlier commit failed. The cause is logged.
-    pub(super) async fn write(
-        &self,
-        synced: bool,
-        work: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
-    ) -> io::Result<()> {
+    async fn write(&self, synced: bool, work: Work) -> io::Result<()> {
         let (done, committed) = oneshot::channel();
         let failed =
             || io::Error::other("the database has failed; see the node's log for the cause");
-        let write = Write {
-            work: Box::new(work),
-            synced,
-            done,
-        };
+        let write = Write { work, synced, done };
         self.writes.send(write).await.map_err(|_| failed())?;
         committed.await.map_err(|_| failed())
     }

@@ -126,8 +126,9 @@ impl Task {
                     return Err(TaskError::Address { from, reason });
                 }
                 let client = Client::of_address(&from)?;
+                let is_partial = false;
                 let summary =
-                    backup::download(&client, &out, false, &mut check::snapshots()).await?;
+                    backup::download(&client, &out, is_partial, &mut check::snapshots()).await?;
                 backup::print_written(&out, &summary);
                 Ok(())
             }

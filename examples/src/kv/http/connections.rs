@@ -223,7 +223,8 @@ pub(super) async fn keep_open(request: Request, next: Next) -> Response {
         if body.size_hint().exact().is_some() {
             return body;
         }
-        // A streamed response may pause for longer than the idle timeout.
+        // A streamed response may pause for longer than the idle timeout. The closure owns
+        // `in_flight`, so the connection stays busy until the body is dropped.
         Body::from_stream(body.into_data_stream().inspect(move |_| {
             let _held = &in_flight;
         }))

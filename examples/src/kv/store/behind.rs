@@ -67,7 +67,7 @@ impl Behind {
             commit(&self.db, durability, |tables| {
                 tables.put(&last)?;
                 tables.record_machines(applied, stage.groups)?;
-                self.memtables.are_stored(tables.rows()?);
+                self.memtables.set_stored_rows(tables.rows()?);
                 Ok(())
             })?;
         }

@@ -49,14 +49,14 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             .map_err(|_| StoreError::Closed)?;
         let fatal = |error| self.store.fatal(error);
         // The snapshot reads only the database, so flush the applied entries to it first.
-        self.store.flush(&self.group, false).await.map_err(fatal)?;
+        self.store.flush(&self.group).await.map_err(fatal)?;
         let built = with_descriptors(|| {
             let store = Arc::clone(&self.store);
             let group = Arc::clone(&self.group);
             blocking(move || {
                 store.keep_snapshot(&group, |part| {
                     write(&store, group.id, part).map_err(|error| match error {
-                        WriteError::Io(error) => StoreError::file("write", part)(error),
+                        WriteError::Io(error) => StoreError::of_file("write", part, error),
                         WriteError::Store(error) => error,
                     })
                 })
@@ -65,7 +65,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let (header, file) = built.await.map_err(fatal)?;
         // The log is purged next. Make its entries durable in the database, so that recovery from a
         // crash does not have to reinstall the snapshot.
-        self.store.flush(&self.group, true).await.map_err(fatal)?;
+        self.store.sync(&self.group).await.map_err(fatal)?;
         Ok(Snapshot {
             meta: header.meta(),
             snapshot: tokio::fs::File::from_std(file),

@@ -161,6 +161,7 @@ impl Commits {
             refuse(flushes, &error);
             return Err(error);
         }
+        // Without a waiting flush, this write is due to a full buffer, and is always synced.
         let must_sync =
             flushes.is_empty() || flushes.iter().any(|queued| queued.operation.is_durable());
         let durability = if must_sync {
@@ -195,7 +196,8 @@ impl Commits {
     fn join(&mut self) -> Result<(), StoreError> {
         if let Some(behind) = self.behind.take() {
             let durability = behind.join().unwrap_or(Err(StoreError::Panicked))?;
-            self.written(durability, 0);
+            let other_bytes = 0;
+            self.written(durability, other_bytes);
         }
         Ok(())
     }
@@ -220,9 +222,12 @@ impl Commits {
     /// Writes and syncs everything that is not durable yet, so that no entries have to be applied
     /// again after a graceful shutdown.
     pub(super) fn finish(&mut self) {
-        if (self.unsynced > 0 || !self.memtables.is_empty())
-            && let Err(error) = self.write(&mut [], Durability::Immediate)
-        {
+        let is_all_durable = self.unsynced == 0 && self.memtables.is_empty();
+        if is_all_durable {
+            return;
+        }
+
+        if let Err(error) = self.write(&mut [], Durability::Immediate) {
             tracing::error!(target: "quicraft::kv", error = %error, "the final commit before shutdown failed");
         }
     }

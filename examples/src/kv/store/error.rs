@@ -135,15 +135,20 @@ pub enum StoreError {
 impl StoreError {
     /// Returns a function that wraps a redb error with the operation that failed.
     pub(crate) fn database<E: Into<redb::Error>>(action: &'static str) -> impl FnOnce(E) -> Self {
-        move |error| Self::Database {
+        move |error| Self::of_database(action, error.into())
+    }
+
+    /// Wraps a redb error with the operation that failed.
+    pub(super) fn of_database(action: &'static str, error: redb::Error) -> Self {
+        Self::Database {
             action,
-            source: Arc::new(error.into()),
+            source: Arc::new(error),
         }
     }
 
     /// Wraps an error from updating the files that record the data directory's layout.
     pub(super) fn folder(path: &std::path::Path, error: FolderError) -> Self {
-        Self::file("update the marker files in", path)(io::Error::other(error))
+        Self::of_file("update the marker files in", path, io::Error::other(error))
     }
 
     /// Returns a function that wraps an I/O error with the operation and the path.
@@ -151,10 +156,14 @@ impl StoreError {
         action: &'static str,
         path: &std::path::Path,
     ) -> impl FnOnce(io::Error) -> Self {
-        let path = path.to_owned();
-        move |error| Self::File {
+        move |error| Self::of_file(action, path, error)
+    }
+
+    /// Wraps an I/O error with the operation and the path.
+    pub(super) fn of_file(action: &'static str, path: &std::path::Path, error: io::Error) -> Self {
+        Self::File {
             action,
-            path,
+            path: path.to_owned(),
             source: Arc::new(error),
         }
     }

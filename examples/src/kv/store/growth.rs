@@ -81,7 +81,8 @@ impl Growth {
     /// the total size of their keys and values.
     pub(super) fn applied(&self, entries: usize, bytes: usize) {
         let entries = entries as u64;
-        let bytes = (bytes as u64).saturating_add(entries.saturating_mul(ROW_BYTES));
+        let overhead = entries.saturating_mul(ROW_BYTES);
+        let bytes = overhead.saturating_add(bytes as u64);
         let mut counted = lock(&self.counted);
         counted.entries = counted.entries.saturating_add(entries);
         counted.bytes = counted.bytes.saturating_add(bytes);
@@ -115,7 +116,8 @@ impl Growth {
     pub(super) fn is_worthwhile(&self, entries: u64, bytes: u64) -> bool {
         let counted = lock(&self.counted);
         let released_min = RELEASED_BYTES_MIN.max(counted.held / RELEASED_DIVISOR);
-        counted.is_due(entries) || counted.held.saturating_sub(bytes) >= released_min
+        let released = counted.held.saturating_sub(bytes);
+        counted.is_due(entries) || released >= released_min
     }
 
     /// Records that a snapshot of the current data is about to be built. Deletes that happen during
@@ -138,7 +140,7 @@ impl Growth {
 
     /// Records that the group has a new snapshot, and restarts the counts from zero. `bytes` is the
     /// size of the snapshot.
-    pub(super) fn has_snapshot(&self, bytes: u64) {
+    pub(super) fn record_snapshot(&self, bytes: u64) {
         let mut counted = lock(&self.counted);
         counted.entries = 0;
         counted.bytes = 0;
@@ -161,12 +163,17 @@ impl Growth {
     ///
     /// This method is cancel safe.
     pub async fn snapshot_due(&self, entries: u64) {
-        while !self.is_due_or_awaited(entries) {
+        loop {
+            let is_due = self.check_due(entries);
+            if is_due {
+                return;
+            }
             self.due.notified().await;
         }
     }
 
-    fn is_due_or_awaited(&self, entries: u64) -> bool {
+    /// Returns whether a snapshot is due. If not, arranges for `due` to be notified when it is.
+    fn check_due(&self, entries: u64) -> bool {
         let mut counted = lock(&self.counted);
         let is_due = counted.is_due(entries);
         counted.awaited = if is_due { None } else { Some(entries) };
@@ -192,7 +199,7 @@ mod tests {
         growth.applied(1, 0);
         assert!(is_due(&growth));
 
-        growth.has_snapshot(10_000);
+        growth.record_snapshot(10_000);
         growth.applied(100, 10_000 - 100 * 8 - 1);
         assert!(!is_due(&growth), "one byte short of the snapshot's size");
         growth.applied(0, 1);
@@ -206,7 +213,7 @@ mod tests {
         assert!(!is_due(&growth));
         growth.applied(0, 1);
         assert!(is_due(&growth));
-        growth.has_snapshot(2 * LOG_BYTES);
+        growth.record_snapshot(2 * LOG_BYTES);
         growth.applied(1, LOG_BYTES as usize);
         assert!(!is_due(&growth), "the last snapshot was larger");
     }
@@ -222,10 +229,10 @@ mod tests {
 
         growth.snapshot_begins();
         growth.deleted(2 * DELETED_BYTES_MIN);
-        growth.has_snapshot(4 * DELETED_BYTES_MIN);
+        growth.record_snapshot(4 * DELETED_BYTES_MIN);
         assert!(is_due(&growth), "deletes during a build still count");
         growth.snapshot_begins();
-        growth.has_snapshot(2);
+        growth.record_snapshot(2);
         growth.deleted(DELETED_BYTES_MIN - 1);
         assert!(!is_due(&growth));
     }
@@ -256,7 +263,7 @@ mod tests {
             growth.applied(1, 1);
         };
         tokio::join!(due, applied);
-        growth.has_snapshot(0);
+        growth.record_snapshot(0);
         // No stale notification remains.
         assert!(!is_due(&growth));
     }

@@ -29,6 +29,15 @@ use super::sweep::Garbage;
 use crate::kv::folder::DataFolder;
 use crate::kv::lock::lock;
 
+/// The number of queued bytes that one permit of [`Inner::budget`] stands for.
+const BYTES_PER_PERMIT: usize = 1024;
+
+/// The number of permits in [`Inner::budget`].
+pub(super) const QUEUE_PERMITS: usize = QUEUE_BYTES / BYTES_PER_PERMIT;
+
+/// The size in bytes of an operation that carries neither entries nor rows.
+pub(super) const NO_PAYLOAD: usize = 0;
+
 /// The state that is shared by all clones of a `Store`, and by the logs and state machines of its
 /// groups.
 #[derive(Debug)]
@@ -41,7 +50,7 @@ pub(super) struct Inner {
     pub(super) logs: Option<LogStore>,
     pub(super) disk: DiskWatch,
     pub(super) sender: mpsc::Sender<Message>,
-    /// Limits the total size of the operations in the writer's queue. Each permit stands for 1 KiB.
+    /// Limits the total size of the operations in the writer's queue.
     pub(super) budget: Arc<Semaphore>,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
     pub(super) found: Mutex<BTreeMap<u64, SnapshotFile>>,
@@ -89,8 +98,11 @@ impl Inner {
             logs.delete_group(GroupId::new(id)).await?;
         }
         let generation = group.new_generation();
-        self.call(&group, 0, |done| Operation::Erase { generation, done })
-            .await?;
+        self.call(&group, NO_PAYLOAD, |done| Operation::Erase {
+            generation,
+            done,
+        })
+        .await?;
         lock(&self.groups).remove(&id);
         Ok(())
     }
@@ -120,7 +132,7 @@ impl Inner {
             .metadata()
             .map_err(StoreError::file("read", &new.path))?
             .len();
-        group.growth.has_snapshot(bytes);
+        group.growth.record_snapshot(bytes);
         replace(&mut current, new);
         Ok((header, file))
     }
@@ -195,8 +207,9 @@ impl Inner {
     /// Sending through the returned slot cannot fail. If the writer has stopped by then, the
     /// operation is dropped, and the task that waits for its result gets an error.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, StoreError> {
+        let permits = bytes / BYTES_PER_PERMIT + 1;
         // An operation larger than the whole budget takes the whole budget.
-        let cost = u32::try_from((bytes / 1024 + 1).min(QUEUE_BYTES / 1024)).unwrap_or(u32::MAX);
+        let cost = u32::try_from(permits.min(QUEUE_PERMITS)).unwrap_or(u32::MAX);
         let wait = async {
             let permit = Arc::clone(&self.budget)
                 .acquire_many_owned(cost)
@@ -247,16 +260,27 @@ impl Inner {
             .unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Waits until all entries that `group` has applied are visible in the database. If `durable`
-    /// is `true`, also waits until they are synced to disk.
+    /// Waits until all entries that `group` has applied are visible in the database.
+    pub(super) async fn flush(&self, group: &Arc<Group>) -> Result<(), StoreError> {
+        let durable = false;
+        self.write_applied(group, durable).await
+    }
+
+    /// Like [`Self::flush`], but also waits until the entries are synced to disk.
+    pub(super) async fn sync(&self, group: &Arc<Group>) -> Result<(), StoreError> {
+        let durable = true;
+        self.write_applied(group, durable).await
+    }
+
+    /// Has the writer thread store the applied entries, and sync them if `durable` is `true`.
     ///
     /// Returns immediately if the Raft logs are stored in the database, because applied entries are
     /// then always committed right away.
-    pub(super) async fn flush(&self, group: &Arc<Group>, durable: bool) -> Result<(), StoreError> {
+    async fn write_applied(&self, group: &Arc<Group>, durable: bool) -> Result<(), StoreError> {
         if self.logs.is_none() {
             return Ok(());
         }
-        self.call(group, 0, |done| Operation::Flush { durable, done })
+        self.call(group, NO_PAYLOAD, |done| Operation::Flush { durable, done })
             .await
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::error::StoreError;
 use super::group::cluster;
-use super::inner::blocking;
+use super::inner::{NO_PAYLOAD, blocking};
 use super::limits::INSTALL_BYTES;
 use super::machine::GroupMachine;
 use super::operation::Operation;
@@ -76,7 +76,10 @@ impl GroupMachine {
         let id = self.group.id;
         let cluster = blocking(move || cluster(&store.read()?, id, generation)).await?;
         self.store
-            .call(&self.group, 0, |done| Operation::Switch { machine, done })
+            .call(&self.group, NO_PAYLOAD, |done| Operation::Switch {
+                machine,
+                done,
+            })
             .await?;
         if let Some(cluster) = cluster {
             self.group.cluster.install(cluster);
@@ -135,6 +138,7 @@ fn copy(
         let reason = format!("it contains {}, but {meta} was announced", header.meta());
         return Err(StoreError::Snapshot { group, reason });
     }
+    // Reading the rows both copies and verifies them.
     while reader.next_row().map_err(refused)?.is_some() {}
     reader
         .into_input()

@@ -54,13 +54,18 @@ impl GroupLog {
     }
 }
 
-/// Returns a function for `map_err` that marks the whole store as failed if the error came from the
-/// log files. This makes the node stop, and not only the affected group.
-fn noted(store: &Inner) -> impl Fn(io::Error) -> io::Error {
-    |error| match error.downcast::<LogStoreError>() {
+/// Marks the whole store as failed if `error` came from the log files. This makes the node stop, and
+/// not only the affected group.
+fn note(store: &Inner, error: io::Error) -> io::Error {
+    match error.downcast::<LogStoreError>() {
         Ok(error) => store.fatal(error.into()),
         Err(error) => error,
     }
+}
+
+/// Returns [`note`] as a function for `map_err`.
+fn noted(store: &Inner) -> impl Fn(io::Error) -> io::Error {
+    |error| note(store, error)
 }
 
 impl RaftLogStorage<TypeConfig> for GroupLog {
@@ -167,7 +172,7 @@ impl RaftLogReader<TypeConfig> for GroupLogReader {
             Place::Files(log, store) => {
                 let entries = log.entries_stream(range).await;
                 let store = Arc::clone(store);
-                Either::Right(entries.map_err(move |error| noted(&store)(error)))
+                Either::Right(entries.map_err(move |error| note(&store, error)))
             }
         }
     }

@@ -106,9 +106,9 @@ impl GroupMachine {
         );
         // A starting node reads the cluster state before it replays the log, so the stored state
         // must always be current.
-        if piece.is_of_cluster {
-            piece.is_of_cluster = false;
-            self.store.flush(&self.group, true).await?;
+        if piece.changes_cluster {
+            piece.changes_cluster = false;
+            self.store.sync(&self.group).await?;
         }
         piece.bytes = 0;
         for (responder, answer) in piece.responders.drain(..).zip(answers) {
@@ -127,12 +127,12 @@ struct Piece {
     responders: Vec<Option<ApplyResponder<TypeConfig>>>,
     bytes: usize,
     /// Whether any of the entries changes the cluster state.
-    is_of_cluster: bool,
+    changes_cluster: bool,
 }
 
 impl Piece {
     fn add(&mut self, (entry, responder): EntryResponder<TypeConfig>) {
-        self.is_of_cluster |= matches!(&entry.payload, EntryPayload::Normal(Command::Meta(_)));
+        self.changes_cluster |= matches!(&entry.payload, EntryPayload::Normal(Command::Meta(_)));
         self.bytes += match &entry.payload {
             EntryPayload::Normal(Command::Put { key, value }) => key.len() + value.len(),
             EntryPayload::Normal(Command::Delete { key }) => key.len(),

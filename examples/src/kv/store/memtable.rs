@@ -294,7 +294,7 @@ impl MemTables {
     }
 
     /// Records the number of rows in the database.
-    pub(super) fn are_stored(&self, rows: u64) {
+    pub(super) fn set_stored_rows(&self, rows: u64) {
         lock(&self.tables).stored = rows;
     }
 
@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn more_rows_are_buffered_for_a_large_database() {
         let tables = MemTables::new(4_000);
-        tables.are_stored(1_000);
+        tables.set_stored_rows(1_000);
         let mut put = 0_u64;
         while !tables.is_full() {
             tables.put(&put.to_be_bytes(), Some(&[0; 1_000]));
@@ -364,7 +364,7 @@ mod tests {
         }
         assert_eq!(put, 15, "four times the limit");
         tables.freeze();
-        tables.are_stored(20);
+        tables.set_stored_rows(20);
         for row in 0..4_u64 {
             assert!(!tables.is_full());
             tables.put(&row.to_be_bytes(), Some(&[0; 1_000]));

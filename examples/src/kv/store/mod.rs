@@ -69,9 +69,9 @@ use tokio::time::timeout;
 use self::commits::Commits;
 use self::failure::Failure;
 use self::in_database::DatabaseLog;
-use self::inner::{Inner, blocking, create_tables, drop_logs};
+use self::inner::{Inner, QUEUE_PERMITS, blocking, create_tables, drop_logs};
 use self::limits::{
-    CACHE_BYTES, COMMIT_DEADLINE, LOG_CACHE_BYTES, LOG_SEGMENT_BYTES, MEMTABLE_BYTES, QUEUE_BYTES,
+    CACHE_BYTES, COMMIT_DEADLINE, LOG_CACHE_BYTES, LOG_SEGMENT_BYTES, MEMTABLE_BYTES,
     QUEUE_OPERATIONS, SNAPSHOT_BUILDS,
 };
 use self::operation::Message;
@@ -186,7 +186,10 @@ impl Store {
         };
         let path = folder.database();
         let is_empty = backend.len().map_err(StoreError::file("read", &path))? == 0;
-        if is_empty && logs.as_ref().is_some_and(|logs| !logs.groups().is_empty()) {
+        if is_empty
+            && let Some(logs) = &logs
+            && !logs.groups().is_empty()
+        {
             return Err(StoreError::DatabaseMissing { path });
         }
         let failure = Arc::new(Failure::new());
@@ -234,7 +237,7 @@ impl Store {
                 logs,
                 disk,
                 sender,
-                budget: Arc::new(Semaphore::new(QUEUE_BYTES / 1024)),
+                budget: Arc::new(Semaphore::new(QUEUE_PERMITS)),
                 groups: Mutex::default(),
                 found: Mutex::new(found),
                 snapshots,
@@ -403,14 +406,12 @@ impl Store {
     /// If the future is dropped, the writer may still be running. Call this method again.
     pub async fn close(&self) -> Result<(), StoreError> {
         let stop = self.inner.sender.send(Message::Stop);
-        match timeout(COMMIT_DEADLINE, stop).await {
-            // A send error means that the writer has already stopped.
-            Ok(Ok(()) | Err(_)) => {}
-            Err(_) => {
-                return Err(StoreError::Stalled {
-                    waited: COMMIT_DEADLINE,
-                });
-            }
+        // Only a timeout matters. A send error means that the writer has already stopped.
+        let has_timed_out = timeout(COMMIT_DEADLINE, stop).await.is_err();
+        if has_timed_out {
+            return Err(StoreError::Stalled {
+                waited: COMMIT_DEADLINE,
+            });
         }
         if let Some(logs) = &self.inner.logs {
             // Log store errors are reported through `Store::failed`.

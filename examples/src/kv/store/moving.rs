@@ -40,9 +40,10 @@ impl Store {
             if let Err(error) = fs::remove_dir_all(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                return Err(StoreError::file("remove", &path)(error));
+                return Err(StoreError::of_file("remove", &path, error));
             }
-            Ok((groups(&inner)?, open_logs(&inner.folder, false)?))
+            let must_exist = false;
+            Ok((groups(&inner)?, open_logs(&inner.folder, must_exist)?))
         })
         .await?;
         for &group in &groups {
@@ -60,8 +61,9 @@ impl Store {
 
     async fn copy(&self, id: u64, files: &LogStore) -> Result<(), StoreError> {
         let group = self.inner.group(id)?;
-        let failed =
-            |error: io::Error| StoreError::file("move a log to", &self.inner.folder.logs())(error);
+        let failed = |error: io::Error| {
+            StoreError::of_file("move a log to", &self.inner.folder.logs(), error)
+        };
         let mut from = DatabaseLog::new(Arc::clone(&self.inner), Arc::clone(&group));
         let mut to = files.group::<TypeConfig>(GroupId::new(id))?;
         let state = from.get_log_state().await.map_err(failed)?;

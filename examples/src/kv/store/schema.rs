@@ -81,9 +81,12 @@ impl Machine {
 /// ordinary row, it is included in snapshots and replaced along with the other rows.
 pub(super) const CLUSTER: &[u8] = &[];
 
+/// The length of the group ID and the generation, with which each key in [`DATA`] begins.
+const PREFIX_BYTES: usize = 16;
+
 /// Builds the key of a row in [`DATA`].
 pub(super) fn data_key(group: u64, generation: u64, key: &[u8]) -> Vec<u8> {
-    let mut row = Vec::with_capacity(16 + key.len());
+    let mut row = Vec::with_capacity(PREFIX_BYTES + key.len());
     row.extend_from_slice(&group.to_be_bytes());
     row.extend_from_slice(&generation.to_be_bytes());
     row.extend_from_slice(key);
@@ -92,7 +95,7 @@ pub(super) fn data_key(group: u64, generation: u64, key: &[u8]) -> Vec<u8> {
 
 /// Extracts the client's key from a [`DATA`] key.
 pub(super) fn user_key(row: &[u8]) -> &[u8] {
-    row.get(16..).unwrap_or_default()
+    row.get(PREFIX_BYTES..).unwrap_or_default()
 }
 
 /// Extracts the group's ID from a [`DATA`] key.
@@ -103,7 +106,7 @@ pub(super) fn group_of(row: &[u8]) -> u64 {
 /// Extracts the generation number, which identifies a version of the group's data, from a [`DATA`]
 /// key.
 pub(super) fn generation_of(row: &[u8]) -> u64 {
-    row.get(8..16)
+    row.get(size_of::<u64>()..PREFIX_BYTES)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(0, u64::from_be_bytes)
 }
@@ -117,7 +120,7 @@ pub(super) fn data_end(group: u64, generation: Option<u64>) -> Vec<u8> {
     match group.checked_add(1) {
         Some(next) => data_key(next, 0, &[]),
         // The highest group ID has no successor, so use a key that sorts after every valid key.
-        None => vec![u8::MAX; 16 + KEY_BYTES + 1],
+        None => vec![u8::MAX; PREFIX_BYTES + KEY_BYTES + 1],
     }
 }
 

@@ -178,6 +178,7 @@ pub fn check_snapshot(mut file: &File) -> io::Result<()> {
     };
     let input = io::BufReader::with_capacity(INSTALL_BYTES, file);
     let mut reader = SnapshotReader::open(input).map_err(refused)?;
+    // The reader verifies the file when it reaches the end.
     while reader.next_row().map_err(refused)?.is_some() {}
     file.rewind()
 }
@@ -296,7 +297,10 @@ impl<R: Read> SnapshotReader<R> {
         }
         let length = u32::from_le_bytes(reader.take()?);
         let bytes = reader.bytes("header", length, SNAPSHOT_HEADER_BYTES)?;
-        reader.header = decode(0, "snapshot header", &bytes).map_err(ReadError::Header)?;
+        // The group is not known yet, and only appears in the error message.
+        let unknown_group = 0;
+        reader.header =
+            decode(unknown_group, "snapshot header", &bytes).map_err(ReadError::Header)?;
         Ok(reader)
     }
 
@@ -326,10 +330,12 @@ impl<R: Read> SnapshotReader<R> {
         if self.take::<32>()? != *hash.as_bytes() {
             return Err(ReadError::Hash);
         }
-        match self.input.read(&mut [0])? {
-            0 => Ok(()),
-            _ => Err(ReadError::Longer),
+        let mut next_byte = [0];
+        let trailing_bytes = self.input.read(&mut next_byte)?;
+        if trailing_bytes > 0 {
+            return Err(ReadError::Longer);
         }
+        Ok(())
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {

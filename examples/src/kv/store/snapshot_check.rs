@@ -59,7 +59,9 @@ impl SnapshotCheck {
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         let left = usize::try_from(self.left).unwrap_or(usize::MAX);
         let bytes = &bytes[..bytes.len().min(left)];
-        let (hashed, stored) = bytes.split_at(bytes.len().min(left.saturating_sub(OUT_LEN)));
+        // The last `OUT_LEN` bytes of the file are the hash of all the others.
+        let left_to_hash = left.saturating_sub(OUT_LEN);
+        let (hashed, stored) = bytes.split_at(bytes.len().min(left_to_hash));
         self.hasher.update(hashed);
         self.stored.extend_from_slice(stored);
         self.left -= bytes.len() as u64;

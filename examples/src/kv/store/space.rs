@@ -101,7 +101,8 @@ impl Store {
                     );
                 }
             }
-            sleep(SPACE_PAUSE.max(began.elapsed() * MEASURE_PAUSE_FACTOR)).await;
+            let measure_pause = began.elapsed() * MEASURE_PAUSE_FACTOR;
+            sleep(SPACE_PAUSE.max(measure_pause)).await;
         }
     }
 
@@ -114,7 +115,7 @@ impl Store {
             .acquire()
             .await
             .map_err(|_| StoreError::Closed)?;
-        self.inner.flush(group, false).await?;
+        self.inner.flush(group).await?;
         let store = Arc::clone(&self.inner);
         let group = Arc::clone(group);
         blocking(move || measure(&store, &group)).await
@@ -133,7 +134,8 @@ fn measure(store: &Inner, group: &Group) -> Result<u64, StoreError> {
     let mut bytes = 0;
     for row in rows.map_err(StoreError::database("read the data"))? {
         let (key, value) = row.map_err(StoreError::database("read the data"))?;
-        bytes += (user_key(key.value()).len() + value.value().len()) as u64 + ROW_BYTES;
+        let length = user_key(key.value()).len() + value.value().len();
+        bytes += length as u64 + ROW_BYTES;
     }
     Ok(bytes)
 }
@@ -162,7 +164,8 @@ pub(super) fn compact<'a>(
         data += logs.group::<TypeConfig>(group)?.sizes().bytes(0..u64::MAX);
     }
     let before = size(path);
-    if before > COMPACTION_BYTES_MIN.max(data.saturating_mul(COMPACTION_RATIO)) {
+    let is_mostly_unused = before > data.saturating_mul(COMPACTION_RATIO);
+    if is_mostly_unused && before > COMPACTION_BYTES_MIN {
         db.compact()
             .map_err(StoreError::database("compact the database"))?;
         let after = size(path);
@@ -196,7 +199,10 @@ impl Group {
                 let log = log.bytes(self.uncovered());
                 self.growth.opened(snapshot.map_or(0, size), log);
             }
-            None => self.growth.opened(size(store.folder.database()), 0),
+            None => {
+                let log_bytes = 0;
+                self.growth.opened(size(store.folder.database()), log_bytes);
+            }
         }
     }
 }

@@ -35,13 +35,13 @@ impl Tables<'_> {
         while rows > 0
             && let Some(&oldest) = garbage.front()
         {
-            let is_left = match oldest {
+            let has_rows_left = match oldest {
                 Garbage::Log { group, upto } => self.sweep_log(group, upto, &mut rows)?,
                 Garbage::Generation { group, generation } => {
                     self.sweep_generation(group, generation, &mut rows)?
                 }
             };
-            if !is_left {
+            if !has_rows_left {
                 garbage.pop_front();
             }
         }
@@ -70,7 +70,8 @@ impl Tables<'_> {
             }
         };
         // A range of `rows` indexes contains at most `rows` rows.
-        let last = upto.min(first.saturating_add(*rows as u64 - 1));
+        let last_allowed = first.saturating_add(*rows as u64 - 1);
+        let last = upto.min(last_allowed);
         self.log
             .retain_in((group, first)..=(group, last), |_, _| {
                 *rows -= 1;
@@ -93,6 +94,7 @@ impl Tables<'_> {
     ) -> Result<bool, StoreError> {
         let start = data_key(group, generation, &[]);
         let end = data_end(group, Some(generation));
+        // The first key that this sweep must leave, if there are more than `rows` keys.
         let stop = {
             let mut range = self
                 .data

@@ -52,7 +52,7 @@ pub(super) fn open_database(
         if is_damage(&error) {
             damaged(path, error.into())
         } else {
-            StoreError::database("open the database")(error)
+            StoreError::of_database("open the database", error.into())
         }
     })
 }
@@ -94,12 +94,19 @@ struct Verified<B> {
 fn pages(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, u32)> {
     let first = usize::try_from(offset / PAGE as u64).unwrap_or(usize::MAX);
     let skipped = usize::try_from(offset % PAGE as u64).unwrap_or(0);
-    let (head, rest) = bytes.split_at(bytes.len().min(PAGE - skipped));
+    let head_length = bytes.len().min(PAGE - skipped);
+    let (head, rest) = bytes.split_at(head_length);
     let pieces = std::iter::once(head).chain(rest.chunks(PAGE));
-    (first..).zip(pieces.map(|piece| match piece.len() {
-        PAGE => crc32fast::hash(piece).max(UNKNOWN + 1),
-        _ => UNKNOWN,
-    }))
+    (first..).zip(pieces.map(checksum))
+}
+
+/// Returns the checksum of a whole page, or [`UNKNOWN`] if `piece` is only part of one.
+fn checksum(piece: &[u8]) -> u32 {
+    if piece.len() != PAGE {
+        return UNKNOWN;
+    }
+    // A real checksum must differ from the placeholder.
+    crc32fast::hash(piece).max(UNKNOWN + 1)
 }
 
 impl<B> Verified<B> {

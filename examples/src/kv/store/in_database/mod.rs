@@ -17,7 +17,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 
 use self::reader::DatabaseLogReader;
 use super::group::Group;
-use super::inner::{Inner, Slot};
+use super::inner::{Inner, NO_PAYLOAD, Slot};
 use super::operation::{Flushed, Operation};
 use super::schema::encode;
 use crate::kv::types::{Entry, LogId, TypeConfig, Vote};
@@ -60,7 +60,10 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
         self.store
-            .call(&self.group, 0, |done| Operation::Vote { vote, done })
+            .call(&self.group, NO_PAYLOAD, |done| Operation::Vote {
+                vote,
+                done,
+            })
             .await
             .map_err(|error| self.store.fatal(error))
     }
@@ -105,7 +108,7 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
         // independently of this queue. If the entries that it replaces survived a crash, the node
         // could not use the snapshot on restart.
         self.store
-            .call(&self.group, 0, |done| {
+            .call(&self.group, NO_PAYLOAD, |done| {
                 self.group.tail.truncate(last_log_id);
                 Operation::Truncate { from, done }
             })
@@ -114,7 +117,7 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let slot = self.reserve(0).await?;
+        let slot = self.reserve(NO_PAYLOAD).await?;
         self.group.tail.purge(upto);
         slot.send(&self.group, Operation::Purge { upto });
         Ok(())

@@ -61,9 +61,11 @@ impl DatabaseLogReader {
             bytes: 0,
             entries: Vec::new(),
         };
-        if taken.take_disk(&tx, &found)? {
+        let has_room = taken.take_disk(&tx, &found)?;
+        if has_room {
             for (entry, bytes) in found.held {
-                if !taken.take(entry, bytes)? {
+                let was_taken = taken.take(entry, bytes)?;
+                if !was_taken {
                     break;
                 }
             }

@@ -118,7 +118,9 @@ impl Tail {
         let from = last.map_or(0, |last| last.index + 1);
         let gone = ends.held.split_off(&from);
         ends.bytes -= gone.values().map(|held| held.bytes).sum::<usize>();
-        if last.map(|last| last.index) < ends.last.map(|last| last.index) {
+        let new_last_index = last.map(|last| last.index);
+        let old_last_index = ends.last.map(|last| last.index);
+        if new_last_index < old_last_index {
             ends.last = last.max(ends.purged);
         }
     }
@@ -155,8 +157,10 @@ impl Tail {
     /// included.
     pub(in crate::kv::store) fn find(&self, start: u64, end: u64, limit: usize) -> Found {
         let ends = lock(&self.ends);
-        let start = start.max(ends.purged.map_or(0, |purged| purged.index + 1));
-        let end = end.min(ends.last.map_or(0, |last| last.index + 1));
+        let log_start = ends.purged.map_or(0, |purged| purged.index + 1);
+        let log_end = ends.last.map_or(0, |last| last.index + 1);
+        let start = start.max(log_start);
+        let end = end.min(log_end);
         if start >= end {
             return Found::default();
         }
