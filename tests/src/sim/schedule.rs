@@ -77,7 +77,7 @@ struct Generator {
 impl Generator {
     /// Returns a random duration of `from` to `to` milliseconds, divided by the pace.
     fn between(&mut self, from: u64, to: u64) -> Duration {
-        let millis = from / self.pace..=to / self.pace;
+        let millis = (from / self.pace)..=(to / self.pace);
         Duration::from_millis(self.rng.random_range(millis))
     }
 
