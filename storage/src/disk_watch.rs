@@ -142,9 +142,14 @@ impl DiskLevel {
     fn missing_for(self, bytes: u64, size: u64, margin: Margin) -> u64 {
         let margin = match margin {
             Margin::HalfReserve => (self.reserve / 2).min(size.saturating_mul(4)),
-            Margin::Reserve => self.needed(true).min(self.reserve.saturating_add(size)),
+            Margin::Reserve => {
+                let is_low = true;
+                let needed_to_resume = self.needed(is_low);
+                needed_to_resume.min(self.reserve.saturating_add(size))
+            }
         };
-        bytes.saturating_add(margin).saturating_sub(self.free)
+        let needed = bytes.saturating_add(margin);
+        needed.saturating_sub(self.free)
     }
 }
 
@@ -237,11 +242,12 @@ impl DiskWatch {
             return BTreeMap::new();
         };
         for copy in self.copies() {
-            level.free = level.free.saturating_add(match copy.stage {
+            let on_disk = match copy.stage {
                 CopyStage::Receiving => copy.bytes,
                 CopyStage::Loading => copy.total,
                 CopyStage::Saving | CopyStage::Sending => 0,
-            });
+            };
+            level.free = level.free.saturating_add(on_disk);
         }
 
         let mut needs = Vec::new();
@@ -282,8 +288,9 @@ impl DiskWatch {
                 total += expected;
             }
         });
+        let saved_concurrently = largest.max(total / SAVED_STATES_DIVISOR);
         // Saving a state usually takes two more copies of it.
-        largest.max(total / SAVED_STATES_DIVISOR).saturating_mul(2)
+        saved_concurrently.saturating_mul(2)
     }
 
     /// Returns the margin for the snapshot of a state.

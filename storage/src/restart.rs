@@ -129,12 +129,13 @@ impl RestartChecks {
         let _turn = lock(&self.turn);
         let checks = lock(&self.state).checks.clone();
         for (key, (group, check)) in checks {
-            let result = catch_panic(|| Ok(check())).unwrap_or_else(|panic| {
-                Err(LostFile::new(
+            let result = match catch_panic(|| Ok(check())) {
+                Ok(result) => result,
+                Err(panic) => Err(LostFile::new(
                     "a file",
                     format!("cannot be checked, because {panic}"),
-                ))
-            });
+                )),
+            };
 
             let mut state = lock(&self.state);
             // The check may have been removed while it was running.

@@ -27,9 +27,11 @@ pub fn shield<T>(work: impl FnOnce() -> T) -> T {
     // The thread may also belong to a single-threaded runtime that has entered the handle of another one.
     // tokio reveals that only by panicking before it calls the function.
     let mut work = Some(work);
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        block_in_place(|| work.take().map(|work| work()))
-    }));
+    let take_and_call = || {
+        let work = work.take()?;
+        Some(work())
+    };
+    let result = catch_unwind(AssertUnwindSafe(|| block_in_place(take_and_call)));
 
     // If the work is still here, tokio has panicked instead of calling it.
     if let Some(work) = work {

@@ -207,14 +207,15 @@ impl Storage {
                     .as_ref()
                     .is_none_or(|vote| *vote.leader_id() < last.leader_id)
             {
-                let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), false);
+                let is_committed = false;
+                let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), is_committed);
                 log.save_vote(&vote).await?;
             }
 
             let draft = sink.finish().await?.into_draft(&snapshots).await?;
             let metadata = encode::<C>(position)?;
             let commit = move || {
-                draft.commit(&metadata, |_| Ok(()))?;
+                draft.commit(&metadata)?;
                 Ok(())
             };
             snapshots.runner().run(commit).await

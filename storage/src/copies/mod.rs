@@ -77,7 +77,8 @@ impl Copies {
     /// Returns whether a copy is running or may resume. Replacing the snapshot does not harm a running
     /// copy, but makes it start again after an interruption.
     pub fn is_active(&self) -> bool {
-        self.first_needed(|_, _| true).is_some()
+        let any_hold = |_: Holder, _: &Hold| true;
+        self.first_needed(any_hold).is_some()
     }
 
     /// Returns the size in bytes that the log may reach before a new snapshot is due. That is `usual`,
@@ -121,6 +122,12 @@ impl Copies {
 
     pub(crate) fn new_reader(&self) -> Holder {
         Holder::Reader(self.0.readers.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Records that `holder` needs the snapshot that ends before `next_index`, but has read none of it.
+    pub(crate) fn hold(&self, holder: Holder, next_index: u64) {
+        let bytes_read = 0;
+        self.advance(holder, next_index, bytes_read);
     }
 
     /// Records that `holder` has read `bytes` bytes of the snapshot that ends before `next_index`.

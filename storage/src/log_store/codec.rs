@@ -63,6 +63,7 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
 /// ID is longer than 255 bytes or cannot be encoded without field names, which is possible with
 /// custom types.
 fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bool {
+    // The second byte is the length of the log ID, which is filled in below.
     into.put_slice(&[COMMAND, 0]);
     let Ok(length) = encode_value(log_id, ValueForm::Positional, ENTRY_BYTES_MAX, into) else {
         return false;

@@ -209,9 +209,18 @@ impl LogStoreError {
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io {
+        move |source| Self::from_io(action, path, source)
+    }
+
+    /// Wraps an I/O error with the operation and the path.
+    pub(super) fn from_io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+        source: io::Error,
+    ) -> Self {
+        Self::Io {
             action,
-            path,
+            path: path.into(),
             source: Arc::new(source),
         }
     }

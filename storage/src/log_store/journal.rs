@@ -130,7 +130,13 @@ impl Journal {
     /// synced. Version 0.1.1 does not read the watermark file, and needs this record to
     /// distinguish corruption of the last write from a torn write.
     pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
-        self.put(&Record::new(Kind::Mark, GroupId::new(0), 0, Bytes::new()));
+        let no_group = GroupId::new(0);
+        self.put(&Record::new(
+            Kind::Mark,
+            no_group,
+            Record::NO_INDEX,
+            Bytes::new(),
+        ));
         self.write()
     }
 
@@ -150,8 +156,16 @@ impl Journal {
         Ok(())
     }
 
+    /// Creates the first segment of a new log.
+    pub(super) fn create_first(disk: Arc<dyn Disk>, ahead: usize) -> Result<Self, LogStoreError> {
+        let number = 1;
+        let oldest = number;
+        let previous_end = 0;
+        Self::create(disk, number, oldest, previous_end, &[], ahead)
+    }
+
     /// Creates a segment that starts with the records in `state`.
-    pub(super) fn create(
+    fn create(
         disk: Arc<dyn Disk>,
         number: u32,
         oldest: u32,
@@ -162,7 +176,9 @@ impl Journal {
         let salt = rand::random();
         let mut bytes = vec![0; HEADER_BYTES];
         for record in state {
-            record.write(salt, to_u32(bytes.len()), 0, &mut bytes);
+            let offset = to_u32(bytes.len());
+            let synced = 0;
+            record.write(salt, offset, synced, &mut bytes);
         }
         let header = Header {
             number,

@@ -250,7 +250,8 @@ impl Ledger {
 
     /// Starts a new segment, and deletes the old ones that have no live entries.
     fn roll(&mut self) -> Result<(), LogStoreError> {
-        let oldest = self.usage.oldest(self.current().saturating_add(1));
+        let next = self.current().saturating_add(1);
+        let oldest = self.usage.oldest(next);
         let mut state = Vec::new();
         for group in lock(&self.shared.groups).values() {
             state.extend(lock(&group.state).written.state().cloned());
@@ -323,7 +324,7 @@ impl Ledger {
             carried.push(Queued {
                 group,
                 records: vec![record],
-                append: 0,
+                append: Queued::NO_APPEND,
                 done: Done::NONE,
                 _permit: None,
             });

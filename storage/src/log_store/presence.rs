@@ -78,7 +78,7 @@ impl Presence {
         let thread = builder.spawn(move || {
             let ended = match catch_panic(|| Ok(self.run(&stop))) {
                 Ok(result) => result,
-                Err(panic) => Err(LogStoreError::io("check", &self.folder)(panic)),
+                Err(panic) => Err(LogStoreError::from_io("check", &self.folder, panic)),
             };
             if let Err(error) = ended {
                 tracing::error!(target: "quicraft::log_store", "log store has failed: {error}");
@@ -104,7 +104,7 @@ impl Presence {
             }
         }
         // The owner of a store that has merely been dropped may already be deleting its directory.
-        if self.shared.is_closing.load(Ordering::Acquire) && !self.is_replaced().unwrap_or(true) {
+        if self.shared.is_closing.load(Ordering::Acquire) && self.may_restore() {
             self.restore_segments();
         }
         Ok(())
@@ -125,7 +125,7 @@ impl Presence {
         let previous = std::mem::replace(&mut self.last, location);
         match (previous, location) {
             (Location::Lost, Location::Lost) => {
-                if self.is_replaced().unwrap_or(true) {
+                if !self.may_restore() {
                     return Err(LogStoreError::Vanished { path });
                 }
                 self.restore_segments();
@@ -161,6 +161,14 @@ impl Presence {
             }
         }
         Ok(lost)
+    }
+
+    /// Returns whether deleted segments may be written again, because nothing has been replaced.
+    fn may_restore(&self) -> bool {
+        match self.is_replaced() {
+            Ok(false) => true,
+            Ok(true) | Err(_) => false,
+        }
     }
 
     /// Returns whether the directory is no longer in its place, or another file has taken that of a segment.
@@ -212,8 +220,13 @@ impl Presence {
 /// not read.
 fn check_contents(disk: &dyn Disk, shared: &Shared) -> Result<(), LostFile> {
     let segments = lock(&shared.segments).clone();
-    for (segment, next) in segments.values().zip(segments.values().skip(1)) {
-        segment.raise_length(next.header.previous_end.into());
+    // Each header records where the previous segment ends.
+    let mut previous: Option<&Segment> = None;
+    for segment in segments.values() {
+        if let Some(previous) = previous {
+            previous.raise_length(segment.header.previous_end.into());
+        }
+        previous = Some(segment);
     }
     for segment in segments.values() {
         let problem = match segment.is_complete() {

@@ -40,7 +40,7 @@ impl Drop for Done {
 pub(super) struct Queued {
     pub(super) group: Arc<Group>,
     pub(super) records: Vec<Record>,
-    /// The store-wide sequence number of the append, or 0 if this is not an append.
+    /// The store-wide sequence number of the append, or [`Self::NO_APPEND`].
     pub(super) append: u64,
     pub(super) done: Done,
     /// The permit that counts these records against the queue's size limit.
@@ -48,6 +48,9 @@ pub(super) struct Queued {
 }
 
 impl Queued {
+    /// The `append` of records that are not an append. Sequence numbers start at 1.
+    pub(super) const NO_APPEND: u64 = 0;
+
     /// Returns whether the records must be synced to disk before the caller is notified.
     ///
     /// Purge and commit records need no sync. A crash can lose such a record only together with all

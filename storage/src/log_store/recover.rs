@@ -74,7 +74,7 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(LogStoreError::MissingSegment { path });
         }
-        Err(error) => return Err(LogStoreError::io("open", &path)(error)),
+        Err(error) => return Err(LogStoreError::from_io("open", &path, error)),
     };
 
     // A file that is too short leaves the bytes zero, which is not a valid header.
@@ -129,7 +129,9 @@ impl Recovered {
             Some(position) if position.segment == number => position.offset,
             _ => 0,
         };
-        let synced = to_usize(sealed.unwrap_or(opening_end).max(recorded));
+        // A sealed segment was synced in full, and any other at least to the end of its opening state.
+        let synced_by_headers = sealed.unwrap_or(opening_end);
+        let synced = to_usize(synced_by_headers.max(recorded));
         let ended = scan(&bytes, salt, synced, |record, offset| {
             let place = Place {
                 segment: number,
@@ -161,8 +163,7 @@ impl Recovered {
                 self.repair(newest)?;
                 Journal::resume(Arc::clone(disk), Arc::clone(newest), self.ended.end, ahead)
             }
-            // Create the first segment.
-            None => Journal::create(Arc::clone(disk), 1, 1, 0, &[], ahead)?,
+            None => Journal::create_first(Arc::clone(disk), ahead)?,
         };
         // The newest segment may have been renamed just before a crash, so sync the directory.
         disk.sync()

@@ -80,7 +80,8 @@ impl Shared {
         let group = groups
             .entry(id)
             .or_insert_with(|| Arc::new(Group::new(id, Written::default())));
-        if group.is_lent.swap(true, Ordering::AcqRel) {
+        let was_lent = group.is_lent.swap(true, Ordering::AcqRel);
+        if was_lent {
             return Err(LogStoreError::GroupInUse { group: id });
         }
         Ok(Lent {

@@ -134,7 +134,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let group = &self.lent.group;
         let body = encode(vote).map_err(LogStoreError::unwritable(group.id, "vote"))?;
-        let record = Record::new(Kind::Vote, group.id, 0, body);
+        let record = Record::new(Kind::Vote, group.id, Record::NO_INDEX, body);
         Ok(self.store.write(group, record, None).await?)
     }
 
@@ -142,7 +142,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let group = &self.lent.group;
         let body =
             encode(&committed).map_err(LogStoreError::unwritable(group.id, "committed log id"))?;
-        let record = Record::new(Kind::Committed, group.id, 0, body);
+        let record = Record::new(Kind::Committed, group.id, Record::NO_INDEX, body);
         Ok(self.store.queue(group, vec![record], Done::NONE).await?)
     }
 
@@ -221,7 +221,8 @@ impl LogSizes for GroupLogSizes {
         if let Some(group) = self.group.upgrade()
             && let Some(shared) = self.shared.upgrade()
         {
-            lock(&group.state).tail.evict(&shared.held, 0);
+            let bytes_to_keep = 0;
+            lock(&group.state).tail.evict(&shared.held, bytes_to_keep);
         }
     }
 }

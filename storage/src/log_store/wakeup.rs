@@ -55,7 +55,8 @@ impl Wakeup {
             self.send(None);
             return;
         }
-        if self.is_scheduled(when).swap(true, Ordering::AcqRel) {
+        let was_scheduled = self.is_scheduled(when).swap(true, Ordering::AcqRel);
+        if was_scheduled {
             return;
         }
 

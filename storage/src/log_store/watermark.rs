@@ -42,7 +42,7 @@ impl Watermark {
             Ok(()) => Position::read(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(LogStoreError::io("read", path)(error)),
+            Err(error) => return Err(LogStoreError::from_io("read", path, error)),
         };
         if position.is_none() {
             // A power failure may tear the file, so this is no reason to refuse an intact log.

@@ -75,7 +75,11 @@ impl Writer {
     pub(super) fn run(mut self) {
         let ended = match catch_panic(|| Ok(self.work())) {
             Ok(result) => result,
-            Err(panic) => Err(LogStoreError::io("write", self.ledger.watch.path())(panic)),
+            Err(panic) => Err(LogStoreError::from_io(
+                "write",
+                self.ledger.watch.path(),
+                panic,
+            )),
         };
         if let Err(error) = ended {
             tracing::error!(target: "quicraft::log_store", "log store stopped writing: {error}");

@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let write = move || {
             let _turn = turn;
             checkpoint(&mut meter.wrap(draft.data()))?;
-            let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
+            let contents = draft.commit(&encode::<C>(&meta)?)?;
 
             let length = contents.length();
             *lock(&this.0.snapshot_bytes) = Some(length);

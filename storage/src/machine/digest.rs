@@ -235,7 +235,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                 matches!(*digests.0.stage.borrow(), Stage::Running),
                 "only this task ends a running digest"
             );
-            digests.advance(|_| true, Stage::Done(taken));
+            let from_any_stage = |_: &Stage| true;
+            digests.advance(from_any_stage, Stage::Done(taken));
         }));
     }
 }

@@ -320,7 +320,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let applied = self.0.applied.read().await.position.last_log_id.clone();
         // A file that was written in the meantime has not been sent yet, so it must stay.
         let is_new = durability.files.load(Ordering::Relaxed) != files;
-        if !is_new && applied != durability.current().last_log_id {
+        if is_new {
+            return Ok(durability.current());
+        }
+
+        if applied != durability.current().last_log_id {
             self.replace_file_with_sync().await?;
         }
         Ok(durability.current())
@@ -356,7 +360,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
         let copies = self.copies();
         copies.release(Holder::FirstReader);
-        copies.advance(Holder::FirstReader, position.last_log_id.next_index(), 0);
+        copies.hold(Holder::FirstReader, position.last_log_id.next_index());
         copies.pause(Holder::FirstReader, UNREAD_SNAPSHOT_LIFETIME);
 
         let shared = Arc::downgrade(&self.0);
@@ -392,7 +396,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             // A transfer that is cancelled must not waste the work, because it will be retried.
             drop(tokio::spawn(async move {
                 let turn = Arc::clone(&machine.0.rebuild_turn).lock_owned().await;
-                machine.copies().advance(Holder::Writer, next_index, 0);
+                machine.copies().hold(Holder::Writer, next_index);
                 let file = machine.current_or_new_file().await;
                 machine.copies().release(Holder::Writer);
 

@@ -302,17 +302,21 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
         let restore = move || {
             let _turn = turn;
-            let loaded =
-                catch_panic(|| source(&mut |contents| this.load(&mut applied.state, contents)));
+            let mut load = |contents: &Contents| this.load(&mut applied.state, contents);
+            let loaded = catch_panic(|| source(&mut load));
             applied.position = position;
-            let restored = loaded
-                .and_then(|()| catch_panic(|| this.commit(&mut applied, true)))
-                .map_err(|source| {
-                    this.fail(StorageError::Restore {
-                        path: this.0.snapshots.path(),
-                        source: Arc::new(source),
-                    })
-                });
+
+            let is_installed = true;
+            let committed = match loaded {
+                Ok(()) => catch_panic(|| this.commit(&mut applied, is_installed)),
+                Err(error) => Err(error),
+            };
+            let restored = committed.map_err(|source| {
+                this.fail(StorageError::Restore {
+                    path: this.0.snapshots.path(),
+                    source: Arc::new(source),
+                })
+            });
             Ok(restored)
         };
         runner
@@ -448,7 +452,8 @@ where
             }
         }
 
-        let committed = catch_panic(|| self.commit(applied, false));
+        let is_installed = false;
+        let committed = catch_panic(|| self.commit(applied, is_installed));
         let took = started.elapsed();
         applied.was_slow = took > APPLY_INLINE_MAX;
         self.0.apply_seconds.record(took);
@@ -478,7 +483,8 @@ where
         while let Some(mut batch) = batches.next().await {
             if let Some((position, index)) = self.due_digest(&batch) {
                 let rest = batch.split_off(position + 1);
-                self.lock_and_apply(mem::replace(&mut batch, rest)).await?;
+                let up_to_digest = mem::replace(&mut batch, rest);
+                self.lock_and_apply(up_to_digest).await?;
                 self.start_digest(index).await;
             }
             if !batch.is_empty() {
@@ -505,12 +511,12 @@ where
         let installed = self.restore(meta.clone(), move |load| {
             if is_durable {
                 // Loading destroys the old state, so a crash in the middle must find the file.
-                let contents = draft.commit(&metadata, |_| Ok(()))?;
+                let contents = draft.commit(&metadata)?;
                 load(&contents)
             } else {
                 // The snapshot is kept only if it loads. Otherwise the group could never start
                 // again.
-                draft.commit(&metadata, load)?;
+                draft.commit_if(&metadata, load)?;
                 Ok(())
             }
         });

@@ -414,6 +414,7 @@ impl Snapshots {
         let turn = Arc::clone(&self.directory.low_space_turn)
             .lock_owned()
             .await;
+        // The claim starts empty, and the writer extends it block by block.
         let Some(claim) = self.directory.watch.claim(0).await else {
             return Err(no_room(0, None));
         };
@@ -473,9 +474,15 @@ impl Draft {
         &mut self.writer
     }
 
+    /// Completes the snapshot, and makes it the group's current one. This function blocks.
+    pub(crate) fn commit(self, metadata: &[u8]) -> io::Result<Contents> {
+        let accept_any = |_: &Contents| Ok(());
+        self.commit_if(metadata, accept_any)
+    }
+
     /// Completes the snapshot, and makes it the group's current one if `check` accepts its data.
     /// This function blocks.
-    pub(crate) fn commit(
+    pub(crate) fn commit_if(
         self,
         metadata: &[u8],
         check: impl FnOnce(&Contents) -> io::Result<()>,

@@ -50,8 +50,10 @@ impl MemoryTurns {
     }
 }
 
+/// Returns the permits that a state of `bytes` bytes needs, if all states have `total` bytes.
 fn permits(bytes: u64, total: u64) -> u32 {
-    let share = bytes.saturating_mul(SAVED_STATES_DIVISOR * u64::from(PERMITS)) / total.max(1);
+    let permits_of_all_states = SAVED_STATES_DIVISOR * u64::from(PERMITS);
+    let share = bytes.saturating_mul(permits_of_all_states) / total.max(1);
     u32::try_from(share).map_or(PERMITS, |share| share.clamp(1, PERMITS))
 }
 

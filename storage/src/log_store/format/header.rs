@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::sum;
+use super::checksum;
 
 /// The size of a header in bytes.
 pub(crate) const HEADER_BYTES: usize = 36;
@@ -43,7 +43,7 @@ impl Header {
         bytes.put_u32_le(self.previous_end);
         bytes.put_u32_le(self.opening_end);
         bytes.put_u32_le(self.salt);
-        bytes.put_u32_le(sum(0, &bytes));
+        bytes.put_u32_le(checksum(&bytes));
         bytes
     }
 
@@ -63,7 +63,8 @@ impl Header {
             opening_end: fields.get_u32_le(),
             salt: fields.get_u32_le(),
         };
-        let is_intact = fields.get_u32_le() == sum(0, &bytes[..HEADER_BYTES - 4]);
+        let stored_checksum = fields.get_u32_le();
+        let is_intact = stored_checksum == checksum(&bytes[..HEADER_BYTES - 4]);
         if version == VERSION && is_intact {
             Ok(header)
         } else {

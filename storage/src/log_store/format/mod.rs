@@ -14,11 +14,16 @@ pub(super) use self::{
 
 use crc32fast::Hasher;
 
-/// Returns the CRC-32 of `bytes`, starting from `seed`.
+/// Returns the CRC-32 of `bytes`.
 ///
 /// A CRC is enough because the checksum only has to detect corruption, not forgery. It is also much
 /// faster than BLAKE3 for records of a few hundred bytes.
-fn sum(seed: u32, bytes: &[u8]) -> u32 {
+fn checksum(bytes: &[u8]) -> u32 {
+    seeded_checksum(0, bytes)
+}
+
+/// Returns the CRC-32 of `bytes`, starting from `seed`.
+fn seeded_checksum(seed: u32, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize()

@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::sum;
+use super::checksum;
 
 /// The size of an encoded position in bytes.
 pub(crate) const POSITION_BYTES: usize = 12;
@@ -23,11 +23,11 @@ impl Position {
 
     pub(crate) fn bytes(self) -> [u8; POSITION_BYTES] {
         let mut bytes = [0; POSITION_BYTES];
-        let (fields, mut checksum) = bytes.split_at_mut(POSITION_BYTES - 4);
+        let (fields, mut trailer) = bytes.split_at_mut(POSITION_BYTES - 4);
         let mut rest = &mut *fields;
         rest.put_u32_le(self.segment);
         rest.put_u32_le(self.offset);
-        checksum.put_u32_le(sum(0, fields));
+        trailer.put_u32_le(checksum(fields));
         bytes
     }
 
@@ -38,6 +38,7 @@ impl Position {
             segment: fields.get_u32_le(),
             offset: fields.get_u32_le(),
         };
+        // Encoding the position again computes the checksum that `bytes` must have.
         (position.bytes() == bytes).then_some(position)
     }
 }

@@ -13,10 +13,13 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use quicraft_transport::GroupId;
 
-use super::{sum, to_u32, to_usize};
+use super::{checksum, seeded_checksum, to_u32, to_usize};
 
 /// The size in bytes of a record without its body.
 pub(crate) const HEAD_BYTES: usize = 33;
+
+/// The offset of the kind in a head.
+const KIND_OFFSET: usize = 16;
 
 /// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,13 +92,13 @@ impl Head {
     pub(super) fn read(bytes: &[u8], salt: u32, offset: u32) -> Option<Self> {
         let mut fields = bytes.get(..HEAD_BYTES)?;
         // This check and the next reject most invalid bytes more cheaply than the checksum does.
-        let kind = Kind::of(fields[16])?;
+        let kind = Kind::of(fields[KIND_OFFSET])?;
         let head_sum = fields.get_u32_le();
         let summed = fields;
         let body_sum = fields.get_u32_le();
         let length = fields.get_u32_le();
         let synced = fields.get_u32_le();
-        if synced > offset || head_sum != sum(salt ^ offset, summed) {
+        if synced > offset || head_sum != seeded_checksum(salt ^ offset, summed) {
             return None;
         }
 
@@ -113,6 +116,9 @@ impl Head {
 }
 
 impl Record {
+    /// The `index` of a record whose kind has none.
+    pub(crate) const NO_INDEX: u64 = 0;
+
     pub(crate) const fn new(kind: Kind, group: GroupId, index: u64, body: Bytes) -> Self {
         Self {
             kind,
@@ -133,14 +139,15 @@ impl Record {
     /// the offset up to which the file is already synced.
     pub(crate) fn write(&self, salt: u32, offset: u32, synced: u32, into: &mut Vec<u8>) {
         let start = into.len();
+        // The head's checksum is filled in below.
         into.put_u32_le(0);
-        into.put_u32_le(sum(0, &self.body));
+        into.put_u32_le(checksum(&self.body));
         into.put_u32_le(to_u32(self.body.len()));
         into.put_u32_le(synced);
         into.put_u8(self.kind as u8);
         into.put_u64_le(self.group.get());
         into.put_u64_le(self.index);
-        let head_sum = sum(salt ^ offset, &into[start + 4..]);
+        let head_sum = seeded_checksum(salt ^ offset, &into[start + 4..]);
         into[start..start + 4].copy_from_slice(&head_sum.to_le_bytes());
         into.put_slice(&self.body);
     }
@@ -164,7 +171,7 @@ impl Record {
         };
         let end = HEAD_BYTES.saturating_add(to_usize(head.length));
         let body = bytes.get(HEAD_BYTES..end).ok_or(damage)?;
-        if sum(0, body) != head.body_sum {
+        if checksum(body) != head.body_sum {
             return Err(damage);
         }
         record.body = bytes.slice_ref(body);

@@ -37,7 +37,8 @@ pub(crate) fn scan(
     let mut end = HEADER_BYTES;
     let damage = loop {
         let offset = to_u32(end);
-        match Record::read(&bytes.slice(end.min(bytes.len())..), salt, offset) {
+        let unread = bytes.slice(end.min(bytes.len())..);
+        match Record::read(&unread, salt, offset) {
             Ok((record, reported)) => {
                 synced = synced.max(to_usize(reported));
                 end += record.size();

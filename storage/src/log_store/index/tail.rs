@@ -97,7 +97,10 @@ impl Tail {
                 self.held.push_back(cached);
                 return;
             }
-            Kind::Truncate => range.end = range.end.min(index.max(range.start)),
+            Kind::Truncate => {
+                let first_removed = index.max(range.start);
+                range.end = range.end.min(first_removed);
+            }
             Kind::Purge => {
                 range.start = range.start.max(index + 1);
                 range.end = range.end.max(range.start);

@@ -26,7 +26,8 @@ impl Written {
             // Any entry that this one replaces was truncated earlier, or is the same entry.
             Kind::Entry => {
                 usage.add(place);
-                usage.remove(self.places.insert(record.index, place));
+                let replaced = self.places.insert(record.index, place);
+                usage.remove(replaced);
             }
             Kind::Truncate => usage.remove(self.places.remove(record.index..u64::MAX)),
             Kind::Purge => {

@@ -183,7 +183,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
             // The reads that have waited for the lock share it. Each would otherwise wait for a command.
             let start_more = async {
                 while is_waiting() {
-                    let thread = self.next_thread(true).await;
+                    let prefers_extra = true;
+                    let thread = self.next_thread(prefers_extra).await;
                     if is_waiting() {
                         self.start(thread, &guard).await;
                     }
@@ -200,11 +201,11 @@ impl<S: Send + Sync + 'static> Reads<S> {
         backlog.is_served
     }
 
-    /// Waits for either kind of thread.
-    async fn next_thread(&self, are_reads_slow: bool) -> Thread {
+    /// Waits for either kind of thread. `prefers_extra` decides if both are available.
+    async fn next_thread(&self, prefers_extra: bool) -> Thread {
         let short = async { Thread::Short(acquire(&self.short_turn, 1).await) };
         // A slow read would delay the short work of other groups until another thread has taken over.
-        if are_reads_slow {
+        if prefers_extra {
             tokio::select! {
                 biased;
                 thread = self.extra_thread() => thread,
@@ -288,7 +289,9 @@ impl<S: Send + Sync + 'static> Reads<S> {
         let mut next_guard = first_guard.upgrade().or_else(try_lock);
         while let Some(guard) = next_guard {
             let cpu_time_before = thread_cpu_time();
-            if self.run_turn(&guard, &Wakeups::default()) < SHORT_WORK_MAX {
+            let took = self.run_turn(&guard, &Wakeups::default());
+            // A turn ends early only if no read is left.
+            if took < SHORT_WORK_MAX {
                 return;
             }
             let cpu_time = match (cpu_time_before, thread_cpu_time()) {
@@ -400,6 +403,7 @@ impl<S> Drop for Dispatcher<S> {
         if let Some(reads) = &self.reads {
             let mut backlog = lock(&reads.backlog);
             backlog.is_served = false;
+            // Every read counts as abandoned, so this empties the queue.
             let abandoned = backlog.queue.sweep(Instant::now(), |_| true);
             drop(backlog);
             drop(abandoned);

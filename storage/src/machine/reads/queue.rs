@@ -35,8 +35,9 @@ impl<R> Waiting<R> {
         };
         let timeout = deadline.saturating_duration_since(self.queued_at);
         let margin = timeout / 10;
+        let estimate = 2 * mean_duration + margin;
         // A wrong estimate must not refuse a read that has hardly waited.
-        let reserve = (2 * mean_duration + margin).min(timeout - margin);
+        let reserve = estimate.min(timeout - margin);
         now + reserve > deadline
     }
 }
