@@ -183,7 +183,20 @@ fn check_leaf_usage(
         Usage::ServerAuth => SERVER_AUTH,
         Usage::ClientAuth => CLIENT_AUTH,
     });
-    match certificate.verify_for_usage(algorithms(), &[], &[], now, required, None, None) {
+    let anchors = &[];
+    let intermediates = &[];
+    let revocation = None;
+    let verify_path = None;
+    let verified = certificate.verify_for_usage(
+        algorithms(),
+        anchors,
+        intermediates,
+        now,
+        required,
+        revocation,
+        verify_path,
+    );
+    match verified {
         Err(Error::UnknownIssuer) => Ok(()),
         Err(Error::RequiredEkuNotFoundContext(_)) => {
             Err(CertificateRefusal::MissingUsage { usage })
@@ -276,7 +289,8 @@ fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> 
     };
     let known = algorithms().iter().any(|algorithm| {
         let identifier = algorithm.public_key_alg_id();
-        let found = der.get(header + 2..header + 2 + identifier.len());
+        let start = header + 2;
+        let found = der.get(start..start + identifier.len());
         found == Some(&*identifier)
     });
     if !known {

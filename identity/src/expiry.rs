@@ -50,9 +50,8 @@ pub struct Expiry {
 
 impl Expiry {
     fn new(part: CredentialPart, first: u64, last: u64, grace: Duration) -> Self {
-        let notice = EXPIRY_NOTICE_MAX
-            .as_secs()
-            .min(last.saturating_sub(first) / 4);
+        let life = last.saturating_sub(first);
+        let notice = EXPIRY_NOTICE_MAX.as_secs().min(life / 4);
         Self {
             part,
             at: last.saturating_add(grace.as_secs()),

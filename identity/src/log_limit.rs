@@ -33,7 +33,8 @@ impl LogLimit {
     /// Returns `None` if the line should be suppressed. Otherwise, returns the number of lines that
     /// were suppressed before this line.
     pub fn admit(&self, now: u64) -> Option<u64> {
-        if self.second.swap(now, Ordering::AcqRel) != now {
+        let previous_second = self.second.swap(now, Ordering::AcqRel);
+        if previous_second != now {
             let asked = self.asked.swap(1, Ordering::AcqRel);
             return Some(asked.saturating_sub(LINES_PER_SECOND));
         }

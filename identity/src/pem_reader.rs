@@ -31,7 +31,10 @@ const DASHES: &str = "-----";
 pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
     let text = decode(pem)?;
     // Line numbers are only computed for an error, so the input is scanned for them at most once.
-    let line_of = |rest: &str| 1 + text[..text.len() - rest.len()].matches('\n').count();
+    let line_of = |rest: &str| {
+        let before = &text[..text.len() - rest.len()];
+        1 + before.matches('\n').count()
+    };
 
     let mut objects = Vec::new();
     let mut has_decoded_section = false;
@@ -133,6 +136,7 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
         };
         let (pairs, _odd_byte) = pem.as_chunks::<2>();
         let units = pairs.iter().map(|pair| read_unit(*pair));
+        // Two bytes of UTF-16 become at most three bytes of UTF-8.
         let mut text = Zeroizing::new(String::with_capacity(pem.len() / 2 * 3));
         text.extend(char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')));
         return Ok(text);

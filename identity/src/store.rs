@@ -92,6 +92,7 @@ impl CredentialStore {
             credentials: Arc::clone(&credentials),
         });
         let generation = self.generation();
+        // Call each follower, and remove those that return `false`.
         self.followers().retain(|follower| follower());
         tracing::info!(
             target: "quicraft::link",
