@@ -179,13 +179,16 @@ fn escaped(text: &str) -> String {
 }
 
 fn key_kind(certificate: &X509Certificate<'_>) -> String {
+    const ED25519_OID: &str = "1.3.101.112";
+
     let key = certificate.public_key();
+    let oid = key.algorithm.algorithm.to_id_string();
     match key.parsed() {
         Ok(PublicKey::EC(point)) => format!("ECDSA, {} bits", point.key_size()),
         Ok(PublicKey::RSA(key)) => format!("RSA, {} bits", key.key_size()),
         // Ed25519 can only be recognized by its OID.
-        _ if key.algorithm.algorithm.to_id_string() == "1.3.101.112" => "Ed25519".to_owned(),
-        _ => format!("unknown ({})", key.algorithm.algorithm.to_id_string()),
+        Ok(_) | Err(_) if oid == ED25519_OID => "Ed25519".to_owned(),
+        Ok(_) | Err(_) => format!("unknown ({oid})"),
     }
 }
 

@@ -107,7 +107,9 @@ impl Authority {
         let AuthorityOptions { not_after, clock } = options;
         let key = KeyPair::generate()?;
         // A path length of 1 allows one intermediate, which in turn has a path length of 0.
-        let own = authority_params(&cluster, 1, clock.now(), not_after)?.self_signed(&key)?;
+        let path_length = 1;
+        let own =
+            authority_params(&cluster, path_length, clock.now(), not_after)?.self_signed(&key)?;
         Self::assemble(own.der(), None, key, clock)
     }
 
@@ -127,7 +129,9 @@ impl Authority {
             return Err(AuthorityError::TooDeep);
         }
         let key = KeyPair::generate()?;
-        let params = authority_params(&self.cluster, 0, self.clock.now(), None)?;
+        let path_length = 0;
+        let not_after = None;
+        let params = authority_params(&self.cluster, path_length, self.clock.now(), not_after)?;
         let own = params.signed_by(&key, &self.issuer)?;
         Self::assemble(
             own.der(),
@@ -265,6 +269,7 @@ impl fmt::Debug for Authority {
 /// unpredictable, because 126 of its bits are random.
 fn random_serial() -> [u8; 16] {
     let mut serial: [u8; 16] = rand::random();
+    // Clear the sign bit, and set the next one so that the first byte is never zero.
     serial[0] = (serial[0] & 0x3f) | 0x40;
     serial
 }

@@ -107,7 +107,8 @@ impl IssuedNode {
     pub fn credentials(&self, authority: &Authority) -> Result<Credentials, CredentialError> {
         let mut settings = CredentialSettings::default();
         settings.clock = self.clock.clone();
-        self.credentials_with(authority.root_pem(), "", &settings)
+        let no_crl = "";
+        self.credentials_with(authority.root_pem(), no_crl, &settings)
     }
 
     /// Builds credentials for the node with the given CA bundle, CRLs and settings. Pass an empty

@@ -108,7 +108,9 @@ pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
         error.kind(),
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
     ) {
-        return write_both(&text, "", 0, 1);
+        let exit = 0;
+        let write_error_exit = 1;
+        return write_both(&text, "", exit, write_error_exit);
     }
     let json = words.iter().any(|word| word == "--json");
     let line = if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
@@ -116,7 +118,8 @@ pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     } else {
         one_line(&text)
     };
-    Failure::usage(line).print("", json)
+    let no_subcommand = "";
+    Failure::usage(line).print(no_subcommand, json)
 }
 
 /// Returns a one-line error message for a missing subcommand. By default, clap would print the

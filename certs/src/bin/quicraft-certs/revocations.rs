@@ -188,11 +188,13 @@ impl Revocations {
 
     /// Returns whether `node` may have a revoked key that the record does not know.
     pub(crate) fn may_lack_revoked_key(&self, node: u64) -> bool {
-        self.record
+        let has_unknown_key = self
+            .record
             .certificates
             .iter()
-            .any(|entry| !entry.has_key())
-            || (self.record.lost_certificates && self.record.revoked_nodes.contains_key(&node))
+            .any(|entry| !entry.has_key());
+        let is_node_revoked = self.record.revoked_nodes.contains_key(&node);
+        has_unknown_key || (self.record.lost_certificates && is_node_revoked)
     }
 
     fn has_revocation(&self, node: u64) -> bool {

@@ -46,6 +46,13 @@ struct Member<'a> {
     path: &'a Path,
 }
 
+impl Member<'_> {
+    /// Returns whether this CA has signed one of `lists`.
+    fn has_crl_in(&self, lists: &[CertificateRevocationListDer<'_>]) -> bool {
+        lists.iter().any(|list| is_crl_of(list, &self.der))
+    }
+}
+
 impl Bundle {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         let mut report = Report::done();
@@ -192,9 +199,7 @@ impl Bundle {
         }
 
         // The old and the renewed certificate of one CA share a CRL.
-        let without_crl = members
-            .iter()
-            .find(|member| !lists.iter().any(|list| is_crl_of(list, &member.der)));
+        let without_crl = members.iter().find(|member| !member.has_crl_in(&lists));
         if let Some(Member { facts, path, .. }) = without_crl {
             return Err(Failure::new(
                 "missing_crl",

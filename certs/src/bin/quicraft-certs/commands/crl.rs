@@ -85,6 +85,7 @@ impl ListArgs {
             }
             open.import_revocations(former, report);
         }
+        // With no other directories, this imports only from the CA's own.
         open.import_from_folders(&[], report);
         for path in &self.import {
             import(path, open, report)?;

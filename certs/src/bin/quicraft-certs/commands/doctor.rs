@@ -238,7 +238,8 @@ impl<'a> Inspection<'a> {
             // The sticky bit, as set on a mounted Secret, prevents users from replacing each
             // other's files.
             let is_sticky = metadata.mode() & 0o1000 != 0;
-            if mode & 0o022 != 0 && !is_sticky {
+            let is_writable_by_others = mode & 0o022 != 0;
+            if is_writable_by_others && !is_sticky {
                 findings.error(
                     format!(
                         "{folder} has mode {mode:03o}, so other users can replace the files in it"

@@ -80,7 +80,10 @@ impl NeedsRenewal {
 pub(crate) const fn due(not_before: u64, not_after: u64, within: Option<u64>) -> u64 {
     match within {
         Some(days) => not_after.saturating_sub(days * DAY),
-        None => not_before.saturating_add(not_after.saturating_sub(not_before) / 3 * 2),
+        None => {
+            let life = not_after.saturating_sub(not_before);
+            not_before.saturating_add(life / 3 * 2)
+        }
     }
 }
 

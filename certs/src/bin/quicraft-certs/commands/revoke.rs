@@ -107,7 +107,8 @@ fn revoke_file(
     let revoked = open.revocations.revoke(&Subject::Key(hex(&facts.key_hash)));
     if revoked.certificates.is_empty() {
         // Report an error if the reason is that another CA issued the certificate.
-        open.issued(&der, path, "")?;
+        let no_other_fix = "";
+        open.issued(&der, path, no_other_fix)?;
     }
     for Located { entry, .. } in in_file {
         if open.record().revocation_of(&entry.key_hash).is_none() {
