@@ -405,19 +405,6 @@ impl Event {
         }
     }
 
-    pub(crate) fn certificate_refused(
-        address: SocketAddr,
-        role: PeerRole,
-        refusal: &CertificateRefusal,
-    ) -> Self {
-        Self::CertificateRefused {
-            address,
-            role,
-            reason: refusal.label(),
-            detail: refusal.to_string(),
-        }
-    }
-
     /// Returns the metric labels for a refused connection: the side that refused (`us` or `peer`)
     /// and the reason. Returns `None` for any other event.
     const fn refusal(&self) -> Option<(&'static str, &'static str)> {
@@ -444,17 +431,15 @@ impl Event {
         }
     }
 
-    /// Returns whether the event reports that a peer sent no certificate or violated the protocol.
-    /// A missing certificate is included because it never reaches the certificate verifier, which
-    /// logs all other certificate problems.
-    fn is_peer_error(&self) -> bool {
-        match self {
-            Self::CertificateRefused { reason, .. } => {
-                *reason == CertificateRefusal::NoCertificate.label()
+    /// Returns whether the event reports that a peer violated the protocol.
+    const fn is_peer_error(&self) -> bool {
+        matches!(
+            self,
+            Self::LinkDown {
+                code: Some(CloseCode::ProtocolError),
+                ..
             }
-            Self::LinkDown { code, .. } => *code == Some(CloseCode::ProtocolError),
-            _ => false,
-        }
+        )
     }
 
     /// Returns whether the event needs an operator's immediate attention.
@@ -536,6 +521,22 @@ impl Events {
         });
     }
 
+    /// Reports that this node refused the certificate of the peer at `address`.
+    pub(crate) fn certificate_refused(
+        &self,
+        address: SocketAddr,
+        role: PeerRole,
+        refusal: &CertificateRefusal,
+    ) {
+        let event = Event::CertificateRefused {
+            address,
+            role,
+            reason: refusal.label(),
+            detail: refusal.to_string(),
+        };
+        self.dispatch(event, bypasses_verifier(refusal));
+    }
+
     /// Raises an event without blocking.
     pub(crate) fn raise(&self, event: Event) {
         let is_peer_error = event.is_peer_error();
@@ -573,6 +574,12 @@ impl Events {
         // Sending fails only if there are no subscribers.
         drop(self.sender.send(event));
     }
+}
+
+/// Returns whether `refusal` never reaches the certificate verifier, which logs all other problems with
+/// certificates. Such a refusal is logged as a peer's error instead.
+const fn bypasses_verifier(refusal: &CertificateRefusal) -> bool {
+    matches!(refusal, CertificateRefusal::NoCertificate)
 }
 
 /// Formats an event as a sentence for the log.
@@ -770,10 +777,9 @@ mod tests {
     #[test]
     fn missing_certificate_and_protocol_error_are_peer_errors() {
         let (peer, address) = (NodeId::new(2).unwrap(), ([127, 0, 0, 1], 7_000).into());
-        let refused = |refusal| Event::certificate_refused(address, PeerRole::Dialer, &refusal);
-        assert!(refused(CertificateRefusal::NoCertificate).is_peer_error());
+        assert!(bypasses_verifier(&CertificateRefusal::NoCertificate));
         // The verifier has already logged this one.
-        assert!(!refused(CertificateRefusal::BadSignature).is_peer_error());
+        assert!(!bypasses_verifier(&CertificateRefusal::BadSignature));
         for &code in CloseCode::ALL {
             let down = Event::LinkDown {
                 peer,

@@ -210,8 +210,8 @@ impl Peer {
     /// Records that this node refused the peer, and raises the event.
     pub(crate) fn was_refused(&self, address: SocketAddr, refusal: &AdmissionRefusal) {
         if refusal.code != CloseCode::Superseded {
-            let reason = refusal.code.label();
-            self.state.record_refusal(false, reason, &refusal.detail);
+            self.state
+                .record_refusal(LastRefusal::with_code(false, refusal.code, &refusal.detail));
         }
         self.local.events.refused(self.id(), address, refusal);
     }
@@ -219,7 +219,8 @@ impl Peer {
     /// Records that the peer refused this node, and raises the event.
     pub(crate) fn refused_us(&self, code: CloseCode) {
         if code != CloseCode::Superseded {
-            self.state.record_refusal(true, code.label(), "");
+            self.state
+                .record_refusal(LastRefusal::with_code(true, code, ""));
         }
         if code == CloseCode::StaleIncarnation {
             self.local.detect_restore(self.id());
@@ -385,13 +386,8 @@ impl PeerState {
 
     /// Records that a handshake with this peer was refused. This should not be called for
     /// `SUPERSEDED` refusals, which are a normal result of simultaneous dials.
-    pub(crate) fn record_refusal(&self, by_peer: bool, reason: &'static str, detail: &str) {
-        lock(&self.history).refusal = Some(LastRefusal {
-            by_peer,
-            reason,
-            detail: detail.to_owned(),
-            at: Instant::now(),
-        });
+    pub(crate) fn record_refusal(&self, refusal: LastRefusal) {
+        lock(&self.history).refusal = Some(refusal);
     }
 
     /// Returns the link and all draining connections, so that they can be checked again after the

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quicraft_identity::{NodeId, PeerCertificate};
+use quicraft_identity::{CertificateRefusal, NodeId, PeerCertificate};
 use tokio::time::Instant;
 
 use crate::GroupId;
@@ -173,11 +173,38 @@ pub struct LastRefusal {
     pub by_peer: bool,
     /// The name of the close code, or of the problem with the certificate.
     pub reason: &'static str,
+    /// The close code that `reason` names, or `None` for a problem with the certificate.
+    #[doc(hidden)]
+    pub code: Option<CloseCode>,
     /// An explanation of why this node refused the handshake. This is empty if the peer refused,
     /// because the peer does not send its explanation.
     pub detail: String,
     /// The time of the refusal.
     pub at: Instant,
+}
+
+impl LastRefusal {
+    /// Describes a refusal with the close `code` that has just happened.
+    pub(crate) fn with_code(by_peer: bool, code: CloseCode, detail: &str) -> Self {
+        Self {
+            by_peer,
+            reason: code.label(),
+            code: Some(code),
+            detail: detail.to_owned(),
+            at: Instant::now(),
+        }
+    }
+
+    /// Describes this node's `refusal` of a peer's certificate that has just happened.
+    pub(crate) fn of_certificate(refusal: &CertificateRefusal) -> Self {
+        Self {
+            by_peer: false,
+            reason: refusal.label(),
+            code: None,
+            detail: refusal.to_string(),
+            at: Instant::now(),
+        }
+    }
 }
 
 /// A log entry that one node sent and the other node's application cannot decode.

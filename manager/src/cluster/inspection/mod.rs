@@ -4,5 +4,5 @@ pub(crate) mod backup;
 pub(crate) mod broadcast;
 pub(super) mod comparisons;
 pub(crate) mod exports;
-mod refusals;
+pub(super) mod refusals;
 pub(super) mod status;

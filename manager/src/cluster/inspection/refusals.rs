@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quicraft_transport::close::CloseCode;
+use quicraft_transport::link::LastRefusal;
 use quicraft_transport::{LinkState, NodeId};
 
 use crate::cluster::Cluster;
@@ -14,19 +15,57 @@ use crate::data::error::THIS_NODE_IS_STALE;
 /// refused tries again sooner than this, unless it has parked the link.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
+/// The reason why a peer and this node cannot have a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cluster) enum LinkRefusal {
+    /// One of the two nodes refuses the other with this close code.
+    Code(CloseCode),
+    /// The peer refuses this node, because this node runs on an old copy of its data.
+    ThisNodeIsStale,
+    /// One of the two nodes rejects the other's certificate. The label of the problem is only shown.
+    Certificate(&'static str),
+}
+
+impl LinkRefusal {
+    /// Returns the name under which a status or an error shows the refusal.
+    pub(in crate::cluster) const fn label(self) -> &'static str {
+        match self {
+            Self::Code(code) => code.label(),
+            Self::ThisNodeIsStale => THIS_NODE_IS_STALE,
+            Self::Certificate(label) => label,
+        }
+    }
+
+    const fn of_handshake(refusal: &LastRefusal) -> Self {
+        match refusal.code {
+            Some(code) => Self::Code(code),
+            None => Self::Certificate(refusal.reason),
+        }
+    }
+
+    /// Returns whether the close code means that a node runs on a copy of its data.
+    const fn is_about_restore(self) -> bool {
+        matches!(
+            self,
+            Self::Code(CloseCode::StaleIncarnation | CloseCode::MissedRestore)
+        )
+    }
+}
+
 impl Cluster {
     /// Returns the reason why `peer` or this node refuses a link, if that still explains its silence.
-    pub(in crate::cluster) fn refusal_of(&self, peer: u64) -> Option<&'static str> {
+    pub(in crate::cluster) fn refusal_of(&self, peer: u64) -> Option<LinkRefusal> {
         self.recent_refusal(peer)
             .or_else(|| self.rejection_by(peer))
     }
 
     /// Returns the reason for a recent refusal by either end, unless there has been a link since.
-    fn recent_refusal(&self, peer: u64) -> Option<&'static str> {
+    fn recent_refusal(&self, peer: u64) -> Option<LinkRefusal> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         let refusal = status.last_refusal?;
+        let reason = LinkRefusal::of_handshake(&refusal);
 
-        let is_recent = if is_about_restore(refusal.reason) {
+        let is_recent = if reason.is_about_restore() {
             // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
             !refusal.by_peer
         } else {
@@ -37,11 +76,11 @@ impl Cluster {
         if !is_recent || has_linked_since {
             return None;
         }
-        Some(refusal.reason)
+        Some(reason)
     }
 
     /// Returns the reason why `peer` rejects this node for good, or rejects its certificate.
-    fn rejection_by(&self, peer: u64) -> Option<&'static str> {
+    fn rejection_by(&self, peer: u64) -> Option<LinkRefusal> {
         let peer = self.transport().peer(NodeId::new(peer).ok()?);
         let status = peer.status();
         match status.state {
@@ -51,14 +90,17 @@ impl Cluster {
             LinkState::Parked(_) => {
                 let refusal = status
                     .last_refusal
-                    .map(|refusal| (refusal.at, refusal.reason));
+                    .map(|refusal| (refusal.at, LinkRefusal::of_handshake(&refusal)));
                 let close = status
                     .last_close
-                    .and_then(|close| Some((close.at, close.code?.label())));
-                // The pairs are ordered by their times, so this selects the later one.
-                let (_, reason) = refusal.max(close)?;
-                if is_about_restore(reason) {
-                    Some(THIS_NODE_IS_STALE)
+                    .and_then(|close| Some((close.at, LinkRefusal::Code(close.code?))));
+                // Select the later of the two. The label only breaks a tie.
+                let (_, reason) = refusal
+                    .into_iter()
+                    .chain(close)
+                    .max_by_key(|&(at, reason)| (at, reason.label()))?;
+                if reason.is_about_restore() {
+                    Some(LinkRefusal::ThisNodeIsStale)
                 } else {
                     Some(reason)
                 }
@@ -68,20 +110,15 @@ impl Cluster {
     }
 }
 
-/// Returns whether a node was refused with this `label` because it runs on a copy of its data.
-fn is_about_restore(label: &str) -> bool {
-    label == CloseCode::StaleIncarnation.label() || label == CloseCode::MissedRestore.label()
-}
-
-/// Returns the label for a TLS `alert` that is about a certificate. The transport does not record an
+/// Returns the refusal for a TLS `alert` that is about a certificate. The transport does not record an
 /// alert as a refusal, because alerts are not authenticated.
-const fn certificate_problem(alert: u8) -> Option<&'static str> {
+const fn certificate_problem(alert: u8) -> Option<LinkRefusal> {
     // RFC 8446, section 6. A signature by another CA of the same name causes alert 51.
     match alert {
-        44 => Some(CloseCode::Revoked.label()),
-        45 => Some("certificate_expired"),
-        48 => Some("unknown_issuer"),
-        42 | 43 | 46 | 51 => Some("bad_certificate"),
+        44 => Some(LinkRefusal::Code(CloseCode::Revoked)),
+        45 => Some(LinkRefusal::Certificate("certificate_expired")),
+        48 => Some(LinkRefusal::Certificate("unknown_issuer")),
+        42 | 43 | 46 | 51 => Some(LinkRefusal::Certificate("bad_certificate")),
         _ => None,
     }
 }
@@ -99,7 +136,8 @@ mod tests {
             (51, Some("bad_certificate")),
             (120, None),
         ] {
-            assert_eq!(certificate_problem(alert), label, "alert {alert}");
+            let problem = certificate_problem(alert);
+            assert_eq!(problem.map(LinkRefusal::label), label, "alert {alert}");
         }
     }
 }

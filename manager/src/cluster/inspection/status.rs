@@ -9,6 +9,7 @@ use quicraft_transport::link::LastClose;
 use quicraft_transport::{LinkState, NodeId};
 use tokio::time::Instant;
 
+use super::refusals::LinkRefusal;
 use crate::cluster::Cluster;
 use crate::node::watch::{ClusterStatus, Observations, assemble_with};
 use crate::requests::control::method;
@@ -67,7 +68,9 @@ impl Cluster {
                 if node.reach.report().is_some() {
                     continue;
                 }
-                node.refusal = self.refusal_of(node.node).map(str::to_owned);
+                node.refusal = self
+                    .refusal_of(node.node)
+                    .map(|refusal| refusal.label().to_owned());
                 let shutdown = self.shutdown_of(node.node);
                 node.is_restarting = shutdown.as_ref().is_some_and(is_restart);
                 node.fault = shutdown.and_then(|shutdown| shutdown.fault);
@@ -91,7 +94,8 @@ impl Cluster {
     /// Returns the configured members that are refused because the cluster does not have them.
     fn awaiting_addition(&self) -> BTreeMap<u64, String> {
         let state = self.meta.state();
-        let is_refused = |peer| self.refusal_of(peer) == Some(CloseCode::NotMember.label());
+        let is_refused =
+            |peer| self.refusal_of(peer) == Some(LinkRefusal::Code(CloseCode::NotMember));
         let is_waiting = |node: u64| {
             if node == self.me() {
                 self.progress.awaited_peers().into_keys().any(is_refused)

@@ -133,7 +133,7 @@ fn is_refused_by(cluster: &Cluster, peer: u64, code: CloseCode) -> bool {
         .ok()
         .and_then(|id| cluster.transport().peer(id).status().last_refusal);
     !reaches(cluster.transport(), peer)
-        && refusal.is_some_and(|refusal| refusal.by_peer && refusal.reason == code.label())
+        && refusal.is_some_and(|refusal| refusal.by_peer && refusal.code == Some(code))
 }
 
 /// Registers this node with the cluster, trying each peer in `via` until one reaches the leader

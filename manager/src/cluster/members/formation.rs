@@ -21,6 +21,7 @@ use crate::cluster::operations::membership::Membership;
 use crate::cluster::settings::{factors, releases};
 use crate::cluster::{Cluster, MetaGroup};
 use crate::data::meta::{MetaState, NodeStanding};
+use crate::node::directory::Subject;
 
 /// Bootstraps the cluster and adds its configured members.
 pub(in crate::cluster) struct Formation {
@@ -105,7 +106,7 @@ impl Formation {
             .bootstrap_command(uid, meta_name, Some(group.id().get()));
         let recorded = cluster.record(command, cluster.ask_deadline()).await;
         let problem = recorded.as_ref().err().map(ToString::to_string);
-        cluster.set_problem(meta_name, problem);
+        cluster.set_group_problem(meta_name, problem);
         recorded.is_ok()
     }
 
@@ -129,8 +130,7 @@ impl Formation {
                 registered.push(node);
             } else {
                 let problem = "it has not registered yet".to_owned();
-                self.cluster
-                    .set_problem(format_args!("node {node}"), Some(problem));
+                self.cluster.set_problem(Subject::Node(node), Some(problem));
             }
         }
         registered
@@ -144,7 +144,7 @@ impl Formation {
         let mut change = self.membership.change(node, &options);
         let failed = change.add_to_groups().await.err();
         let why = failed.as_ref().map(ToString::to_string);
-        cluster.set_problem(format_args!("node {node}"), why);
+        cluster.set_problem(Subject::Node(node), why);
         if failed.is_some() {
             cluster.pause().await;
         }

@@ -25,6 +25,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::own_address::FormerAddresses;
 use crate::cluster::{Cluster, MetaGroup};
 use crate::data::meta::{MetaState, NodeRecord};
+use crate::node::directory::Subject;
 use crate::requests::control::{Neighbours, method};
 
 /// The source of a node's address.
@@ -279,7 +280,7 @@ impl RosterSync {
         let Err(error) = cluster.transport().set_cluster_uid(uid) else {
             return;
         };
-        let was_reported = cluster.set_problem("uid", Some(error.to_string()));
+        let was_reported = cluster.set_problem(Subject::ClusterId, Some(error.to_string()));
         if !was_reported {
             tracing::warn!(
                 target: "quicraft::cluster",
@@ -329,8 +330,7 @@ impl RosterSync {
             Ok(_) | Err(RosterError::Removed(_)) => None,
             Err(error) => Some(error.to_string()),
         };
-        let was_reported =
-            cluster.set_problem(format_args!("roster, node {node}"), problem.clone());
+        let was_reported = cluster.set_problem(Subject::RosterEntry(record.node), problem.clone());
         if !was_reported && let Some(error) = problem {
             tracing::warn!(
                 target: "quicraft::cluster",

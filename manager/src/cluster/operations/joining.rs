@@ -6,18 +6,22 @@ use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
 
 use crate::cluster::Cluster;
+use crate::cluster::inspection::refusals::LinkRefusal;
 use crate::data::error::ClusterError;
 
 /// Returns the error for a joining node that is running, but whose handshakes fail.
 pub(in crate::cluster) fn refusal(cluster: &Cluster, node: u64) -> Option<ClusterError> {
-    let code = cluster.refusal_of(node)?;
+    let reason = cluster.refusal_of(node)?;
     let status = cluster.transport().peer(NodeId::new(node).ok()?).status();
     let is_by_peer = status.last_refusal.is_some_and(|refusal| refusal.by_peer);
     // This node may have refused it only because it dialled before it was added.
-    if code == CloseCode::NotMember.label() && !is_by_peer {
+    if reason == LinkRefusal::Code(CloseCode::NotMember) && !is_by_peer {
         return None;
     }
-    Some(ClusterError::CannotJoin { node, code })
+    Some(ClusterError::CannotJoin {
+        node,
+        code: reason.label(),
+    })
 }
 
 /// Returns the most likely reason why `node` has not registered, with the remedy.

@@ -4,8 +4,6 @@
 //! alone in the meantime, but an election may still replace the source. The copy is therefore
 //! compared with the source before it votes, and is made again if another leader may have sent it.
 //! The replicas are also compared first, so that nothing is deleted in favour of a damaged source.
-//!
-//! A node sends its vitals as text, in which this module looks for the label of a full disk.
 
 use quicraft_transport::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
@@ -17,6 +15,7 @@ use crate::cluster::replicas::holdings::Holding;
 use crate::cluster::{Cluster, Membership};
 use crate::data::change::{GroupGoal, GroupStep};
 use crate::data::error::ClusterError;
+use crate::data::health::SymptomKind;
 use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
 use crate::data::operations::{Intent, Stage};
 use crate::observation::compare::{self, Doubt, Likeness};
@@ -29,9 +28,6 @@ use crate::{Comparison, GroupAction, GroupName, GroupProgress, OperationError};
 /// The number of comparisons after which a rebuild fails if none has included both the copy and
 /// its source. One may be spoilt by an election or a restart.
 const COMPARISONS_MAX: usize = 5;
-
-/// The form of [`Reason::NoRoomForCopy`](crate::health::Reason::NoRoomForCopy) on the wire.
-const NO_ROOM_FOR_COPY: &str = "no_room_for_copy";
 
 /// The reason why a replica cannot be copied at the moment.
 #[derive(Debug, thiserror::Error)]
@@ -273,7 +269,7 @@ async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Re
             continue;
         };
         for symptom in vitals.symptoms {
-            if symptom.reason == NO_ROOM_FOR_COPY && symptom.groups.contains(group) {
+            if symptom.kind() == SymptomKind::NoRoomForCopy && symptom.groups.contains(group) {
                 return Err(NoCopy::NoRoom {
                     node,
                     missing: symptom.detail,

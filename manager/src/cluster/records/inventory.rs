@@ -246,7 +246,7 @@ impl Inventory {
                 "node {} cannot record the groups that it left: {error}",
                 cluster.me()
             );
-            cluster.set_problem(group, Some(problem));
+            cluster.set_group_problem(group, Some(problem));
             cluster.pause().await;
         }
     }

@@ -172,7 +172,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     /// after a rejoin or a restore.
     fn resume_elections(&self) {
         self.update_elections();
-        self.cluster.set_problem(self.group.name(), None);
+        self.cluster.set_group_problem(self.group.name(), None);
     }
 
     /// Waits until this node knows its floor: the log entry that it must reach to act as an
@@ -189,18 +189,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 // The node has taken part in the group's first election in the meantime.
                 _ if !returned.is_unknown() => break,
                 Ok(point) if !returned.stores_floor() => {
-                    returned.told(&point);
+                    returned.set_floor(&point);
                     continue;
                 }
-                Ok(point) => match Returned::note(&point) {
+                Ok(point) => match Returned::encode_floor(&point) {
                     Ok(floor) => {
                         // Store the floor before the group relies on this node, because after a
                         // restart there may be no leader to ask.
                         self.inventory.record_left(cluster, id, name, &floor).await;
-                        returned.told(&point);
+                        returned.set_floor(&point);
                         continue;
                     }
-                    Err(why) => format!("its rejoin point cannot be stored: {why}"),
+                    Err(error) => format!("its rejoin point cannot be stored: {error}"),
                 },
                 Err(why) => {
                     format!("no leader has sent it the log position that it must reach: {why}")
@@ -257,7 +257,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 let last = flushed
                     .as_ref()
                     .and_then(|flushed| flushed.last_log_id.as_ref());
-                returned.has(last)
+                returned.record_durable(last)
             });
             match timeout(self.cluster.config().change_timeout, reached).await {
                 Ok(Ok(_)) => {}
@@ -278,7 +278,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
              the group's other voters, and let them reach this node",
             cluster.me()
         );
-        let was_reported = cluster.set_problem(group, Some(why.clone()));
+        let was_reported = cluster.set_group_problem(group, Some(why.clone()));
         if !was_reported {
             tracing::warn!(target: "quicraft::cluster", node = cluster.me(), %group, "{why}");
         }

@@ -38,7 +38,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 self.cluster.pause().await;
                 continue;
             };
-            returned.told(&point);
+            returned.set_floor(&point);
             self.report_outcome(RestoreOutcome::Led);
             election.seen = Some(Sighting {
                 last: point.log_id().clone(),
@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         });
         if is_new && outcome != RestoreOutcome::Led {
             let node = cluster.me();
-            cluster.set_problem(group, Some(format!("node {node} was restored; {outcome}")));
+            cluster.set_group_problem(group, Some(format!("node {node} was restored; {outcome}")));
             tracing::warn!(target: "quicraft::cluster", node, %group, "after a restore: {outcome}");
         }
     }

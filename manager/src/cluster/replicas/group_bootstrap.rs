@@ -138,7 +138,7 @@ impl<'a> GroupBootstrap<'a> {
                 // it arrives.
                 if is_done || record.founder == cluster.me() {
                     let problem = result.err().map(|error| error.to_string());
-                    cluster.set_problem(group.name(), problem);
+                    cluster.set_group_problem(group.name(), problem);
                 }
                 is_done
             });

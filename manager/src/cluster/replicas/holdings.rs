@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Replicas;
 use crate::GroupName;
 use crate::cluster::Cluster;
-use crate::data::error::THIS_NODE_IS_STALE;
+use crate::cluster::inspection::refusals::LinkRefusal;
 use crate::lock::lock;
 use crate::node::directory::Phase;
 use crate::observation::peers::Trouble;
@@ -94,7 +94,9 @@ impl Cluster {
         match (asked, link) {
             (_, LinkState::Up) if is_outdated => Err(Unanswered::Outdated),
             (Ok(holding), _) => Ok(holding),
-            _ if self.refusal_of(node.get()) == Some(THIS_NODE_IS_STALE) => Err(Unanswered::Silent),
+            _ if self.refusal_of(node.get()) == Some(LinkRefusal::ThisNodeIsStale) => {
+                Err(Unanswered::Silent)
+            }
             (_, LinkState::Down(_) | LinkState::Parked(_)) => Err(Unanswered::Absent),
             _ => Err(Unanswered::Silent),
         }

@@ -164,7 +164,8 @@ impl Replicas {
             let opened = this.open_with_factory(&name, id, permit).await;
             this.cluster.peers().record_opening(id, opened.is_err());
             if let Err(error) = opened {
-                this.cluster.set_problem(&name, Some(error.to_string()));
+                this.cluster
+                    .set_group_problem(&name, Some(error.to_string()));
                 this.cluster.pause().await;
             }
             let was_opening = this
@@ -189,7 +190,7 @@ impl Replicas {
             Ok(opened) => opened,
             Err(_) => {
                 let late = format!("node {node} is still opening it after {limit:?}");
-                cluster.set_problem(name, Some(late));
+                cluster.set_group_problem(name, Some(late));
                 // Release the permit, so that a group that may never open does not block the
                 // others.
                 drop(permit);
@@ -200,7 +201,7 @@ impl Replicas {
         if cluster.local.operations(name).is_err() {
             return Err(OpenError::NotStarted { node });
         }
-        cluster.set_problem(name, None);
+        cluster.set_group_problem(name, None);
         Ok(())
     }
 
@@ -322,7 +323,7 @@ impl Replicas {
             }
 
             if let Err(error) = cluster.current_state(cluster.ask_deadline()).await {
-                cluster.set_problem(name, Some(error.to_string()));
+                cluster.set_group_problem(name, Some(error.to_string()));
                 cluster.pause().await;
                 continue;
             }
@@ -352,7 +353,7 @@ impl Replicas {
         while matches!(ended, Err(OperationError::Timeout { .. })) {
             // The group may still write, which must not happen after the deletion.
             let busy = cluster.factory_error(name, "its state machine is still applying entries");
-            cluster.set_problem(name, Some(busy.to_string()));
+            cluster.set_group_problem(name, Some(busy.to_string()));
             ended = group.shutdown().await;
         }
         if let Err(error) = ended
@@ -394,7 +395,7 @@ impl Replicas {
             "keeping the data of a group that this node has left, because {reason}"
         );
         self.inventory.retain(id, name.clone());
-        cluster.set_problem(name, None);
+        cluster.set_group_problem(name, None);
     }
 
     /// Asks the application to delete a group's data, and retries until the deletion succeeds.
@@ -405,7 +406,7 @@ impl Replicas {
         let cluster = &self.cluster;
         let report = |reason: String| {
             let problem = cluster.factory_error(name, reason).to_string();
-            cluster.set_problem(name, Some(problem));
+            cluster.set_group_problem(name, Some(problem));
         };
         let limit = cluster.config().change_timeout;
         loop {
@@ -434,6 +435,6 @@ impl Replicas {
             record.stored.remove(&id);
         });
         drop(forgotten.await);
-        cluster.set_problem(name, None);
+        cluster.set_group_problem(name, None);
     }
 }

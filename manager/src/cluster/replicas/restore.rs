@@ -17,9 +17,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::GroupName;
 use crate::cluster::Cluster;
+use crate::cluster::inspection::refusals::LinkRefusal;
 use crate::cluster::records::inventory::{Inventory, Record};
 use crate::cluster::records::unfinished_restore;
-use crate::data::error::THIS_NODE_IS_STALE;
 use crate::data::meta::{GroupRecord, MetaState};
 use crate::data::restore::{FinishRestoreError, RestoreOutcome, RestoreReport};
 use crate::group::RestorePhase;
@@ -71,7 +71,7 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
             inventory
                 .update_until_stored(cluster, &cluster.meta_name, mark_as_left)
                 .await;
-            cluster.set_problem(&cluster.meta_name, None);
+            cluster.set_group_problem(&cluster.meta_name, None);
             stored = None;
             // One of those groups may have been opened in the meantime.
             if unfinished_restore::store(cluster.transport(), None).await
@@ -143,7 +143,7 @@ fn refusing_peers(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
         .roster()
         .members()
         .into_iter()
-        .filter(|peer| cluster.refusal_of(peer.get()) == Some(THIS_NODE_IS_STALE))
+        .filter(|peer| cluster.refusal_of(peer.get()) == Some(LinkRefusal::ThisNodeIsStale))
 }
 
 /// Dials the peers that have refused this node again.

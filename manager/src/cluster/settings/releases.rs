@@ -137,7 +137,7 @@ fn check_handshakes(cluster: &Cluster, node: u64, since: Instant) -> Result<(), 
         return Ok(());
     };
     let is_too_old = !refusal.by_peer
-        && refusal.reason == CloseCode::VersionMismatch.label()
+        && refusal.code == Some(CloseCode::VersionMismatch)
         && cluster.meta.state().protocol.is_some();
     if is_too_old && refusal.at >= since && connected(cluster, node).is_none() {
         return Err(ClusterError::NotUpgraded {

@@ -89,6 +89,7 @@ pub(crate) enum SymptomKind {
     Restored,
     CannotOpen,
     CannotRestart,
+    NoRoomForCopy,
     /// Any other reason, including one that only a later version knows.
     Other,
 }
@@ -102,6 +103,7 @@ impl SymptomKind {
             "restored" => Self::Restored,
             "cannot_open" => Self::CannotOpen,
             "cannot_restart" => Self::CannotRestart,
+            "no_room_for_copy" => Self::NoRoomForCopy,
             _ => Self::Other,
         }
     }
@@ -251,7 +253,7 @@ impl Symptom {
         }
     }
 
-    fn kind(&self) -> SymptomKind {
+    pub(crate) fn kind(&self) -> SymptomKind {
         SymptomKind::from_label(&self.reason)
     }
 }
@@ -296,6 +298,13 @@ mod tests {
                     detail: String::new(),
                 },
                 SymptomKind::CannotRestart,
+            ),
+            (
+                Reason::NoRoomForCopy {
+                    groups: Vec::new(),
+                    missing: 1,
+                },
+                SymptomKind::NoRoomForCopy,
             ),
             (Reason::Stopping, SymptomKind::Other),
         ];

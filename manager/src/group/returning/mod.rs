@@ -25,7 +25,7 @@ use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage};
 use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec, RaftGuard};
+use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, RaftGuard};
 use quicraft_transport::{Peer, Refusal, RefusalCode};
 
 use crate::lock::lock;
@@ -42,7 +42,7 @@ pub(crate) enum Left {
     /// departures were recorded, or it may have lost the group's data. In both cases, its log for
     /// the group is empty.
     Perhaps,
-    /// The node left the group. The string holds the [encoded](Returned::note) log entry that the
+    /// The node left the group. The string holds the [encoded](Returned::encode_floor) log entry that the
     /// node must reach to rejoin, or is empty if that entry is not known yet.
     Noted(String),
 }
@@ -138,7 +138,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         let floor = if stored.is_empty() {
             None
         } else {
-            let point = parse_point::<C>(&stored).ok_or_else(|| {
+            let point = decode_floor::<C>(&stored).ok_or_else(|| {
                 io::Error::other(format!(
                     "the stored rejoin point of the group is corrupt: {stored}"
                 ))
@@ -201,22 +201,22 @@ impl<C: RaftTypeConfig> Returned<C> {
 
     /// Encodes `point`, the log entry that the node must reach, as a hex string for storage on
     /// disk.
-    pub(crate) fn note(point: &ReadLogId<C>) -> Result<String, String> {
+    pub(crate) fn encode_floor(point: &ReadLogId<C>) -> Result<String, CodecError> {
         let mut bytes = BytesMut::new();
-        RaftCodec::encode(point, &mut bytes).map_err(|error| error.to_string())?;
+        RaftCodec::encode(point, &mut bytes)?;
         let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(digits.concat())
     }
 
     /// Sets the log position that this node must catch up to before it may start elections. The
     /// group's leader provides `point`. Store it on disk before you call this.
-    pub(crate) fn told(&self, point: &ReadLogId<C>) {
+    pub(crate) fn set_floor(&self, point: &ReadLogId<C>) {
         *lock(&self.standing) = Standing::Below(floor_at(point));
     }
 
     /// Records that the log is durable up to `last`, and returns whether the node is now an
     /// unrestricted member.
-    pub(crate) fn has(&self, last: Option<&LogIdOf<C>>) -> bool {
+    pub(crate) fn record_durable(&self, last: Option<&LogIdOf<C>>) -> bool {
         let mut standing = lock(&self.standing);
         *standing = standing.clone().at(last);
         *standing == Standing::Whole
@@ -260,8 +260,8 @@ fn floor_at<C: RaftTypeConfig>(point: &ReadLogId<C>) -> Floor<CommittedLeaderIdO
     }
 }
 
-/// Decodes the result of [`Returned::note`].
-fn parse_point<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
+/// Decodes the result of [`Returned::encode_floor`].
+fn decode_floor<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
     let mut bytes = Vec::new();
     for digits in text.as_bytes().chunks(2) {
         let digits = std::str::from_utf8(digits).ok()?;

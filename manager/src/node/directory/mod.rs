@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use quicraft_transport::GroupId;
 
-pub(crate) use self::progress::{Declared, Phase, Progress};
+pub(crate) use self::progress::{Declared, Phase, Progress, Subject};
 use crate::node::local_groups::LocalGroups;
 use crate::requests::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::{GroupName, GroupRecord, MetaState, OperationError};

@@ -2,7 +2,6 @@
 //! for each node and group.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
@@ -40,6 +39,18 @@ pub(crate) enum Phase {
     Failed(ClusterError),
 }
 
+/// The subject of a problem that [`Progress`] records.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    /// A node that is being added to the cluster.
+    Node(u64),
+    Group(GroupName),
+    /// The storing of the cluster ID. The problem is recorded only so that it is logged once.
+    ClusterId,
+    /// A node's entry in the roster. The problem is recorded only so that it is logged once.
+    RosterEntry(u64),
+}
+
 /// The application's view of the cluster's groups. The methods are those of its
 /// [`GroupFactory`](crate::GroupFactory).
 pub(crate) trait Declared: Send + Sync {
@@ -58,9 +69,8 @@ pub(crate) struct Progress {
     pub(crate) configured: BTreeSet<u64>,
     pub(crate) phase: watch::Sender<Phase>,
     pub(crate) restore: Arc<Restore>,
-    /// The problem that currently blocks each node or group, keyed by the name of that node or
-    /// group.
-    problems: Mutex<BTreeMap<String, String>>,
+    /// The problem that currently blocks each subject, as it is shown to an operator.
+    problems: Mutex<BTreeMap<Subject, String>>,
 }
 
 impl Progress {
@@ -96,12 +106,9 @@ impl Progress {
         !state.is_meta_group(name) && !self.declared.runs(name)
     }
 
-    /// Returns the reason why the application cannot serve the cluster's groups, if there is one.
-    pub(crate) fn misfit(&self) -> Option<String> {
-        self.declared
-            .check(&self.meta.state())
-            .err()
-            .map(|error| error.to_string())
+    /// Checks that the application can serve the cluster's groups.
+    pub(crate) fn check_groups(&self) -> Result<(), FactoryError> {
+        self.declared.check(&self.meta.state())
     }
 
     /// Returns whether this node takes part in the cluster.
@@ -131,13 +138,13 @@ impl Progress {
         self.restore.phase() == RestorePhase::Behind
     }
 
-    /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
+    /// Records the problem that blocks `subject`, or clears the problem if `why` is `None`.
     /// Returns whether a problem was already recorded.
-    pub(crate) fn set_problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
+    pub(crate) fn set_problem(&self, subject: Subject, why: Option<String>) -> bool {
         let mut problems = lock(&self.problems);
         let before = match why {
-            Some(why) => problems.insert(what.to_string(), why),
-            None => problems.remove(&what.to_string()),
+            Some(why) => problems.insert(subject, why),
+            None => problems.remove(&subject),
         };
         before.is_some()
     }
@@ -183,7 +190,7 @@ impl Progress {
         match state.standing(node) {
             // A configured member that has since been removed does not block formation.
             Some(NodeStanding::Member | NodeStanding::Removed) => FormationState::Done,
-            Some(NodeStanding::Joining) => self.pending(format!("node {node}"), "it is joining"),
+            Some(NodeStanding::Joining) => self.pending(&Subject::Node(node), "it is joining"),
             Some(NodeStanding::Leaving) => FormationState::Pending("it is leaving".to_owned()),
             None => FormationState::Pending("it is not in the cluster".to_owned()),
         }
@@ -204,9 +211,10 @@ impl Progress {
     }
 
     fn group_state(&self, name: &GroupName, group: &GroupRecord) -> FormationState {
+        let pending = |otherwise: &str| self.pending(&Subject::Group(name.clone()), otherwise);
         if !group.founded {
             let why = format!("node {} has not bootstrapped it yet", group.founder);
-            return self.pending(name, &why);
+            return pending(&why);
         }
         if group.role(self.me).is_none() {
             return FormationState::Done;
@@ -216,23 +224,23 @@ impl Progress {
             return FormationState::Done;
         }
         let Ok(open) = self.local.operations(name) else {
-            return self.pending(name, "it is not open here yet");
+            return pending("it is not open here yet");
         };
         if is_behind {
-            return self.pending(name, "this node was restored and has not caught up yet");
+            return pending("this node was restored and has not caught up yet");
         }
         let status = open.status();
         let is_member = status.voters.contains(&self.me) || status.learners.contains(&self.me);
         match why_not_ready(status.leader, is_member) {
-            Some(reason) => self.pending(name, reason),
+            Some(reason) => pending(reason),
             None => FormationState::Done,
         }
     }
 
-    /// Returns a `Pending` state for the node or group `what`. The reason is the recorded problem,
+    /// Returns a `Pending` state for `subject`. The reason is the recorded problem,
     /// or the text `otherwise` if no problem is recorded.
-    fn pending(&self, what: impl fmt::Display, otherwise: &str) -> FormationState {
-        let known = lock(&self.problems).get(&what.to_string()).cloned();
+    fn pending(&self, subject: &Subject, otherwise: &str) -> FormationState {
+        let known = lock(&self.problems).get(subject).cloned();
         FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
     }
 }

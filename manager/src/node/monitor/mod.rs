@@ -526,10 +526,14 @@ impl Monitor {
             return (Some(Reason::Stopping), true);
         }
         let progress = self.directory.cluster();
-        let misfit = progress.as_ref().and_then(|progress| progress.misfit());
-        let is_out = misfit.is_some() || progress.is_some_and(|progress| !progress.is_running());
-        let misfit = misfit.map(|detail| Reason::Starting { detail });
-        (membership(&self.directory, running).or(misfit), is_out)
+        let unserved = progress
+            .as_ref()
+            .and_then(|progress| progress.check_groups().err())
+            .map(|error| Reason::Starting {
+                detail: error.to_string(),
+            });
+        let is_out = unserved.is_some() || progress.is_some_and(|progress| !progress.is_running());
+        (membership(&self.directory, running).or(unserved), is_out)
     }
 
     /// Records in `health` how far the trouble of `groups` affects the whole node.

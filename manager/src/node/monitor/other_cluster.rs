@@ -100,7 +100,7 @@ fn is_foreign(transport: &TransportHandle, node: NodeId) -> bool {
     let status = peer.status();
     let refused = status
         .last_refusal
-        .filter(|refusal| refusal.reason == CloseCode::WrongCluster.label())
+        .filter(|refusal| refusal.code == Some(CloseCode::WrongCluster))
         .map(|refusal| refusal.at);
     let last_foreign_contact = dialled.max(refused);
     let last_link_closed = status.last_close.map(|close| close.at);

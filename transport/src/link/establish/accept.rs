@@ -119,8 +119,9 @@ async fn shake_hands(
         Ok(Err(error)) => {
             let failure = HandshakeFailure::in_tls(&error, &note);
             if let HandshakeFailure::Certificate(refusal) = &failure {
-                let event = Event::certificate_refused(address, PeerRole::Dialer, refusal);
-                local.events.raise(event);
+                local
+                    .events
+                    .certificate_refused(address, PeerRole::Dialer, refusal);
             }
             return Err(failure);
         }

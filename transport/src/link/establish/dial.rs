@@ -25,6 +25,7 @@ use crate::link::establish::unproven::{HandshakeStart, Unadmitted};
 use crate::link::peer_state::{Peer, Problem};
 use crate::link::quic::fallback::marks_dial;
 use crate::link::quic::spare_ports;
+use crate::link::stats::LastRefusal;
 use crate::lock::lock;
 
 /// Dials `peer` and reports the outcome to its state machine.
@@ -54,10 +55,11 @@ fn report_refusal(peer: &Peer, failure: &HandshakeFailure) {
         (HandshakeFailure::Refused(refusal), _) if refusal.code == CloseCode::Superseded => {}
         (HandshakeFailure::Refused(refusal), Some(address)) => peer.was_refused(address, refusal),
         (HandshakeFailure::Certificate(refusal), Some(address)) => {
-            let detail = refusal.to_string();
-            peer.state.record_refusal(false, refusal.label(), &detail);
-            let event = Event::certificate_refused(address, PeerRole::Acceptor, refusal);
-            peer.local.events.raise(event);
+            peer.state
+                .record_refusal(LastRefusal::of_certificate(refusal));
+            peer.local
+                .events
+                .certificate_refused(address, PeerRole::Acceptor, refusal);
         }
         _ => {}
     }
