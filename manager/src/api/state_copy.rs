@@ -67,7 +67,7 @@ impl RaftManager {
     {
         let transport = self.transport();
         let peers = &self.local().peers;
-        let ranked = self.rank_sources((name, id), replicas).await;
+        let ranked = self.rank_sources(name, id, replicas).await;
         let mut to_begin = FIRST_PATIENCE;
         loop {
             let patience = Patience {
@@ -111,7 +111,8 @@ impl RaftManager {
     /// Returns the nodes `replicas` with their ranks in `group`, the best source first.
     fn rank_sources<'a>(
         &'a self,
-        group: (&'a GroupName, GroupId),
+        group: &'a GroupName,
+        id: GroupId,
         replicas: &'a [u64],
     ) -> BoxFuture<'a, Vec<(u64, Rank)>> {
         Box::pin(async move {
@@ -127,7 +128,7 @@ impl RaftManager {
             let state = self.local().peers.cluster();
             let mut ranked: Vec<_> = replicas
                 .iter()
-                .map(|&node| (node, Rank::of(&state, &table, group, node)))
+                .map(|&node| (node, Rank::of(&state, &table, group, id, node)))
                 .collect();
             ranked.sort_by_key(|(_, rank)| rank.as_source());
             ranked

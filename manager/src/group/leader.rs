@@ -54,11 +54,16 @@ impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> LeaderState<'a, C, SM> {
 
         let cluster = raft.peers.cluster();
         let table = raft.peers.table();
-        let group = (&raft.origin.name, raft.origin.id);
+        let origin = &raft.origin;
         let ranks = progress
             .lag
             .keys()
-            .map(|&node| (node, Rank::of(&cluster, &table, group, node)))
+            .map(|&node| {
+                (
+                    node,
+                    Rank::of(&cluster, &table, &origin.name, origin.id, node),
+                )
+            })
             .collect();
 
         View {

@@ -21,7 +21,7 @@ use crate::data::change::{GroupRefusal, GroupStep, JointChange};
 use crate::data::meta::GroupRole;
 use crate::observation::compare::Doubt;
 use crate::observation::peers::{GroupVerdict, Voter, VoterState};
-use crate::plan::leaders::successor;
+use crate::plan::leaders::{Candidate, successor};
 use crate::plan::rank::Rank;
 use crate::plan::stops::newly_needed;
 use crate::requests::forward::MemberError;
@@ -107,7 +107,13 @@ impl View {
         let candidates = others
             .clone()
             .filter(|&node| self.has_caught_up(node))
-            .filter_map(|node| Some((node, self.rank(node), self.lag_of(node)?)));
+            .filter_map(|node| {
+                Some(Candidate {
+                    node,
+                    rank: self.rank(node),
+                    lag: self.lag_of(node)?,
+                })
+            });
         let node = successor(candidates, 0)
             // Name a lagging voter in the error rather than an unresponsive one.
             .or_else(|| others.min_by_key(|&node| self.lag_of(node).unwrap_or(u64::MAX)))

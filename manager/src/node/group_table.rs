@@ -14,7 +14,11 @@ use crate::requests::forward::GroupClient;
 use crate::{GroupName, StartGroupError};
 
 /// A running group, and the client that reaches its leader.
-pub(crate) type Hosted = (Arc<dyn GroupOperations>, GroupClient);
+#[derive(Clone)]
+pub(crate) struct Hosted {
+    pub(crate) group: Arc<dyn GroupOperations>,
+    pub(crate) client: GroupClient,
+}
 
 /// The groups that are starting or running on this node.
 #[derive(Default)]
@@ -71,7 +75,7 @@ impl Groups {
     /// Makes a resting group active.
     fn wake(&mut self, name: &GroupName) {
         if let Some(slot) = self.by_name.get_mut(name)
-            && let Some((group, _)) = &slot.hosted
+            && let Some(Hosted { group, .. }) = &slot.hosted
             && let Some(role) = slot.resting
         {
             slot.resting = None;
@@ -152,7 +156,7 @@ impl GroupTable {
             .by_name
             .values()
             .filter_map(|slot| slot.hosted.as_ref())
-            .map(|(group, _)| Arc::clone(group))
+            .map(|hosted| Arc::clone(&hosted.group))
             .collect()
     }
 
@@ -172,7 +176,7 @@ impl GroupTable {
         for id in ids {
             if let Some(name) = groups.names.get(&id)
                 && let Some(slot) = groups.by_name.get(name)
-                && let Some((group, _)) = &slot.hosted
+                && let Some(Hosted { group, .. }) = &slot.hosted
                 && slot.resting == Some(RestingAs::Follower)
             {
                 chosen.insert(name, group);
@@ -188,7 +192,7 @@ impl GroupTable {
             .values()
             .filter(|slot| slot.resting.is_some())
             .filter_map(|slot| slot.hosted.as_ref())
-            .map(|(group, _)| Arc::clone(group))
+            .map(|hosted| Arc::clone(&hosted.group))
             .collect()
     }
 
@@ -268,7 +272,7 @@ pub(crate) struct Reservation<'a> {
 impl Reservation<'_> {
     /// Records that the group is running, unless the manager has begun to shut down.
     pub(crate) fn fill(mut self, hosted: Hosted) -> Result<(), StartGroupError> {
-        let (group, _) = &hosted;
+        let group = &hosted.group;
         let mut groups = self.table.groups();
         if groups.stopping {
             drop(groups);

@@ -9,12 +9,12 @@ use quicraft_transport::{GroupId, Registration, TransportHandle};
 use crate::data::config::{PROBES, Timing};
 use crate::group::{Backlogs, Contradictions, Cycles, Outputs, Repairable, Retention, Services};
 use crate::lock::lock;
-use crate::node::group_table::GroupTable;
+use crate::node::group_table::{GroupTable, Hosted};
 use crate::node::watch::{Event, Watcher};
 use crate::observation::compare::Findings;
 use crate::observation::peers::Peers;
 use crate::observation::timing::Probes;
-use crate::requests::forward::{Concerns, GroupClient, LeaderQueues, Origin};
+use crate::requests::forward::{Concerns, LeaderQueues, Origin};
 use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
 
 /// Looks up and stops the groups on this node, and emits their events.
@@ -145,10 +145,7 @@ impl LocalGroups {
     }
 
     /// Returns a local group and the client that reaches its leader.
-    pub(crate) fn hosted(
-        &self,
-        name: &GroupName,
-    ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
+    pub(crate) fn hosted(&self, name: &GroupName) -> Result<Hosted, OperationError> {
         self.table
             .get(name)
             .ok_or_else(|| OperationError::UnknownGroup {
@@ -161,8 +158,7 @@ impl LocalGroups {
         &self,
         name: &GroupName,
     ) -> Result<Arc<dyn GroupOperations>, OperationError> {
-        let (group, _) = self.hosted(name)?;
-        Ok(group)
+        Ok(self.hosted(name)?.group)
     }
 
     /// Returns the names of the running groups, sorted.

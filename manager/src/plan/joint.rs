@@ -42,7 +42,7 @@ pub(crate) enum Way {
 /// Returns whether `voters` keep a majority after the loss of any zone. `fears_unknown` is whether a
 /// voter without a zone counts towards every zone, rather than towards none.
 fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: bool) -> bool {
-    let verdict = Table::default().judge(0, voters.iter().copied());
+    let verdict = Table::default().verdict(0, voters.iter().copied());
     voters.iter().all(|&voter| {
         let lost_zone = state.zone(voter);
         verdict.survives(&|node| match state.zone(node) {
@@ -80,7 +80,7 @@ impl Alternatives {
         let can_store = |other: u64| table.can_store(other, record.id);
         let is_in_other_zone = |other: u64| state.zone(other) != state.zone(node);
         let doubt =
-            |other: u64| Rank::of(state, table, (group, GroupId::new(record.id)), other).doubt;
+            |other: u64| Rank::of(state, table, group, GroupId::new(record.id), other).doubt;
 
         let incoming: BTreeSet<u64> = change
             .learners
@@ -245,7 +245,7 @@ fn after_removals(
 /// Returns whether another change of the group's voters is going to follow `change`.
 fn may_defer(state: &MetaState, table: &Table, change: VoteChange<'_>) -> bool {
     let VoteChange { group, node, .. } = change;
-    if change.is_forced || state.is_vacating(node) || !state.stays(node) {
+    if change.is_forced || state.is_vacating(node) || !state.is_joining_or_member(node) {
         return false;
     }
     // The group would come to depend on a drained node if another voter happened to leave first.

@@ -52,7 +52,8 @@ impl Rank {
     pub(crate) fn of(
         state: &MetaState,
         table: &Table,
-        (group, id): (&GroupName, GroupId),
+        group: &GroupName,
+        id: GroupId,
         node: u64,
     ) -> Self {
         let preferred = state.leader_zones(group);
@@ -155,7 +156,7 @@ pub(crate) fn relying_on<'a>(
         if !record.voters.contains(&node) {
             continue;
         }
-        let rank = |voter| Rank::of(state, table, (name, GroupId::new(record.id)), voter);
+        let rank = |voter| Rank::of(state, table, name, GroupId::new(record.id), voter);
         let mut own = rank(node);
         // Either side of a dispute may be right.
         if own.doubt == Doubt::Disputed {

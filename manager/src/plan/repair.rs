@@ -79,8 +79,8 @@ pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
     Some(best.copy)
 }
 
-/// Judges a group that has the `recorded` members. `survivors` has every node that is not lost.
-pub(crate) fn judge(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor>) -> Verdict {
+/// Assesses a group that has the `recorded` members. `survivors` has every node that is not lost.
+pub(crate) fn assess(recorded: &BTreeSet<u64>, survivors: &BTreeMap<u64, Survivor>) -> Verdict {
     if survivors
         .keys()
         .any(|&node| can_win_election(node, survivors))
@@ -151,9 +151,9 @@ mod tests {
         Survivor::Replica { state, rank }
     }
 
-    /// Judges a group that is recorded on the nodes 1 and 2. All other nodes are lost.
+    /// Assesses a group that is recorded on the nodes 1 and 2. All other nodes are lost.
     fn verdict(first: Survivor, second: Survivor) -> Verdict {
-        judge(&[1, 2].into(), &[(1, first), (2, second)].into())
+        assess(&[1, 2].into(), &[(1, first), (2, second)].into())
     }
 
     #[test]

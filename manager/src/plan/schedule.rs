@@ -127,7 +127,7 @@ pub(crate) fn begin(
 pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
     moving
         .arriving()
-        .is_some_and(|node| state.is_vacating(node) || !state.stays(node))
+        .is_some_and(|node| state.is_vacating(node) || !state.is_joining_or_member(node))
 }
 
 /// Returns the node that a move is taking out of `group`, if the group needs it after all.
@@ -140,11 +140,11 @@ pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) 
     let record = state.groups.get(group)?;
     // The node still has the data for as long as it is a learner.
     let node = moving.from?;
-    if !record.learners.contains(&node) || !state.stays(node) {
+    if !record.learners.contains(&node) || !state.is_joining_or_member(node) {
         return None;
     }
 
-    let rank = |node: u64| Rank::of(state, table, (group, GroupId::new(record.id)), node);
+    let rank = |node: u64| Rank::of(state, table, group, GroupId::new(record.id), node);
     let voter_ranks = record.voters.iter().map(|&voter| rank(voter));
     if rank(node).outranks(voter_ranks).is_some() {
         return Some(node);
@@ -179,16 +179,18 @@ pub(crate) enum Hopeless {
 ///
 /// A replica that does not respond is given `patience`. Any other is given longer after each move
 /// that was given up, so that a copy of any size finishes eventually.
-pub(crate) fn is_hopeless(
-    (state, table): (&MetaState, &Table),
-    (group, moving): (&GroupName, ReplicaMove),
+pub(crate) fn why_hopeless(
+    state: &MetaState,
+    table: &Table,
+    group: &GroupName,
+    moving: ReplicaMove,
     stall: Stall,
     patience: Duration,
 ) -> Option<Hopeless> {
     let to = moving.arriving()?;
     let record = state.groups.get(group)?;
     let other_voters = record.voters.iter().copied().filter(|&voter| voter != to);
-    let can_commit = table.judge(record.id, other_voters).can_commit();
+    let can_commit = table.verdict(record.id, other_voters).can_commit();
     let limit = if stall.has_responded {
         patience * (COPY_PATIENCE << stall.strikes)
     } else {
@@ -372,7 +374,7 @@ mod tests {
         let (group, moving) = begun(&meta, &Table::default()).remove(0);
         let state = meta.state();
         let verdict =
-            |table: &Table, stall| is_hopeless((&state, table), (&group, moving), stall, MINUTE);
+            |table: &Table, stall| why_hopeless(&state, table, &group, moving, stall, MINUTE);
         let (id, fine) = (state.groups[&group].id, Table::default);
         let failed = fine().with(&[4], |row| {
             let troubles = &mut Arc::make_mut(&mut row.condition).troubles;

@@ -139,13 +139,13 @@ impl<'a> Stops<'a> {
                 .iter()
                 .any(|intent| intent.removed() == Some(node))
         };
-        let staying = self
+        let remaining = self
             .state
             .nodes
             .keys()
             .filter(|&&node| self.state.is_full_member(node) && !is_removed(node))
             .count();
-        staying >= factor
+        remaining >= factor
     }
 }
 
@@ -182,7 +182,7 @@ mod tests {
         if let Some(Intent::Drain { node, .. }) = running {
             stops.drained.insert(node);
         }
-        stops.endangers(intent, &group(), &table.judge(1, 1..=3))
+        stops.endangers(intent, &group(), &table.verdict(1, 1..=3))
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn drain_relies_on_no_replica_that_may_not_restart() {
         let state = cluster(3, 3, 1).state();
-        let mut verdict = Table::default().judge(1, 1..=3);
+        let mut verdict = Table::default().verdict(1, 1..=3);
         verdict.voters[2].may_not_restart = true;
         let stops = Stops::new(&state, BTreeSet::new());
         let refused = [1, 2, 3].map(|node| stops.endangers(&drain(node), &group(), &verdict));

@@ -102,14 +102,14 @@ pub(super) fn recovered(
             records.push(record.clone());
         }
     }
-    let staying = bootstrapped(spec.me, records)?;
+    let remaining = bootstrapped(spec.me, records)?;
 
     let mut state = old.clone();
     state.abandon_operations();
     for entry in state.nodes.values_mut() {
         entry.standing = NodeStanding::Removed;
     }
-    state.nodes.extend(staying.nodes);
+    state.nodes.extend(remaining.nodes);
     if let Some(zones) = &mut state.zones {
         zones.vacating.clear();
     }

@@ -42,7 +42,7 @@ use crate::data::error::ClusterError;
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::lock::lock;
 use crate::node::directory::{ClusterSlot, Directory, Progress};
-use crate::node::group_table::GroupTable;
+use crate::node::group_table::{GroupTable, Hosted};
 use crate::node::leaders::{self, resign_while_unfit};
 use crate::node::local_groups::LocalGroups;
 use crate::node::many::{GroupResult, each_group};
@@ -332,7 +332,11 @@ impl RaftManager {
         let group = Group::start(origin, local.services(), spec, ids, in_cluster, stamping).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
-        if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {
+        let hosted = Hosted {
+            group: operations,
+            client: group.inner.client.clone(),
+        };
+        if let Err(stopping) = reservation.fill(hosted) {
             drop(group.shutdown().await);
             return Err(stopping);
         }

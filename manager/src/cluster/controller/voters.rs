@@ -316,7 +316,7 @@ impl Controller {
             None => Stall::default(),
         };
         let patience = self.cluster.config().change_timeout;
-        let Some(reason) = schedule::is_hopeless((state, table), (&group, moving), stall, patience)
+        let Some(reason) = schedule::why_hopeless(state, table, &group, moving, stall, patience)
         else {
             tracing::info!(
                 target: "quicraft::cluster", node, %group, from, to, %error, "a replica is still moving"

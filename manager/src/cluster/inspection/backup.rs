@@ -115,7 +115,7 @@ async fn snapshot(
         });
     }
 
-    let rank = |node| Rank::of(&state, &table, (name, GroupId::new(record.id)), node);
+    let rank = |node| Rank::of(&state, &table, name, GroupId::new(record.id), node);
     let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
     members.sort_by_key(|&node| {
         (

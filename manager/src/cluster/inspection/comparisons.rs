@@ -7,6 +7,7 @@ use quicraft_transport::GroupId;
 use tokio::time::{Instant, sleep};
 
 use crate::GroupClient;
+use crate::node::group_table::Hosted;
 use crate::node::local_groups::LocalGroups;
 use crate::observation::compare;
 use crate::shard_hash;
@@ -56,7 +57,7 @@ fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClie
     replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
 
     for (id, replica) in replicas {
-        let Ok((group, client)) = local.hosted(&replica.name) else {
+        let Ok(Hosted { group, client }) = local.hosted(&replica.name) else {
             continue;
         };
         let status = group.status();

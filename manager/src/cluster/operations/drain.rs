@@ -34,7 +34,7 @@ pub(crate) fn record(
         let standing = state
             .standing(node)
             .ok_or(MetaRefusal::UnknownNode { node })?;
-        if !state.stays(node) {
+        if !state.is_joining_or_member(node) {
             return Err(MetaRefusal::Standing { node, standing }.into());
         }
 

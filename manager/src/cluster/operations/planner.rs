@@ -81,11 +81,11 @@ impl Planner {
             .groups
             .iter()
             .filter(|&(name, record)| {
-                let group = (name, GroupId::new(record.id));
+                let id = GroupId::new(record.id);
                 let ranks = record
                     .voters
                     .iter()
-                    .map(|&node| Rank::of(&state, &table, group, node));
+                    .map(|&node| Rank::of(&state, &table, name, id, node));
                 state.replication_factor(name).is_some() && is_held(ranks)
             })
             .map(|(name, _)| name.clone())

@@ -304,7 +304,7 @@ fn choose_source(
     let (working, down): (Vec<_>, Vec<_>) = others
         .clone()
         .partition(|&voter| table.can_store(voter, id.get()));
-    if !table.judge(id.get(), others).can_commit() {
+    if !table.verdict(id.get(), others).can_commit() {
         return Err(NoCopy::NoMajority { down });
     }
 
@@ -326,7 +326,7 @@ fn choose_source(
         return Ok(named);
     }
 
-    let rank = |voter| Rank::of(state, table, (group.name(), id), voter);
+    let rank = |voter| Rank::of(state, table, group.name(), id, voter);
     // Among equals, an operator may have chosen the leader.
     let best = working.into_iter().min_by_key(|&voter| {
         let rank = rank(voter);

@@ -315,7 +315,7 @@ impl Replicas {
         loop {
             let state = cluster.meta.state();
             let known = state.groups.get(name).is_some_and(|group| group.id == id);
-            if !known || !state.stays(cluster.me()) {
+            if !known || !state.is_joining_or_member(cluster.me()) {
                 // This node never rejoins, but after a restart it may replay a state in which the
                 // group exists and it still has a role, and open the group with an empty log.
                 self.inventory.record_left(cluster, id, name, "").await;

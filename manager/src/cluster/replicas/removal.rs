@@ -52,8 +52,8 @@ pub(in crate::cluster) async fn fail_requests(local: &LocalGroups, replicas: &Re
     let mut opening = replicas.watch_opening();
     loop {
         for name in local.group_names() {
-            if let Ok((_, client)) = local.hosted(&name) {
-                client.origin.mark_removed();
+            if let Ok(hosted) = local.hosted(&name) {
+                hosted.client.origin.mark_removed();
             }
         }
         if opening.changed().await.is_err() {

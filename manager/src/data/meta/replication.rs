@@ -162,7 +162,7 @@ impl MetaState {
             return factor;
         }
 
-        let staying = self
+        let remaining = self
             .recorded_voters(group)
             .filter(|&voter| self.is_full_member(voter) && !self.is_losing_vote(group, voter))
             .count();
@@ -171,8 +171,8 @@ impl MetaState {
             Some(Intent::Rebuild {
                 role: GroupRole::Voter,
                 ..
-            }) => staying + 1,
-            _ => staying,
+            }) => remaining + 1,
+            _ => remaining,
         }
     }
 
@@ -183,12 +183,12 @@ impl MetaState {
     /// Returns whether `group` has a replication factor, and fewer voters than that once the nodes
     /// that are being removed have left.
     pub(crate) fn lacks_replicas(&self, group: &GroupName) -> bool {
-        let staying = self
+        let remaining = self
             .recorded_voters(group)
             .filter(|&voter| !self.is_vacating(voter))
             .count();
         self.replication_factor(group)
-            .is_some_and(|factor| staying < factor)
+            .is_some_and(|factor| remaining < factor)
     }
 
     /// Returns whether `node` may be given a vote that it has not asked for. A node that is a

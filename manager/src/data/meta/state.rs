@@ -221,7 +221,7 @@ impl MetaState {
             MetaCommand::Replication(command) => self.apply_replication(command),
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
             MetaCommand::Seat { node } => {
-                self.staying(*node)?.seated = true;
+                self.joining_or_member_mut(*node)?.seated = true;
                 Ok(())
             }
             MetaCommand::Join {
@@ -230,7 +230,7 @@ impl MetaState {
                 role,
             } => self.join(record, groups, *role),
             MetaCommand::Joined { node } => {
-                self.staying(*node)?.standing = NodeStanding::Member;
+                self.joining_or_member_mut(*node)?.standing = NodeStanding::Member;
                 Ok(())
             }
             MetaCommand::Leave { node } => self.leave(*node),
@@ -337,7 +337,7 @@ impl MetaState {
         if !self.nodes.contains_key(&node) {
             self.enter(record, NodeStanding::Joining)?;
         }
-        let known = &self.staying(node)?.record.addresses;
+        let known = &self.joining_or_member_mut(node)?.record.addresses;
         if *known != record.addresses {
             return Err(MetaRefusal::OtherAddress {
                 node,
@@ -444,7 +444,7 @@ impl MetaState {
         groups: &GroupSelection,
         role: Option<GroupRole>,
     ) -> Result<(), MetaRefusal> {
-        self.staying(node)?;
+        self.joining_or_member_mut(node)?;
         let names = self.selected(groups)?;
         if role.is_none()
             && let Some(meta) = names.iter().find(|name| self.is_meta_group(name))
@@ -486,7 +486,7 @@ impl MetaState {
             )));
         }
         for &node in new.voters.iter().chain(&new.learners) {
-            self.staying(node)?;
+            self.joining_or_member_mut(node)?;
         }
 
         let id = new.id.unwrap_or_else(|| self.next_group_id());
@@ -609,7 +609,10 @@ impl MetaState {
     }
 
     /// Returns the entry of `node`, or an error if the node is unknown, leaving or removed.
-    pub(crate) fn staying(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
+    pub(crate) fn joining_or_member_mut(
+        &mut self,
+        node: u64,
+    ) -> Result<&mut NodeEntry, MetaRefusal> {
         let entry = self.entry_mut(node)?;
         match entry.standing {
             NodeStanding::Joining | NodeStanding::Member => Ok(entry),

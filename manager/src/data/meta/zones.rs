@@ -251,7 +251,7 @@ impl MetaState {
         zones.follow(self);
         match command {
             ZoneCommand::Label { node, zone } => {
-                self.staying(*node)?;
+                self.joining_or_member_mut(*node)?;
                 zones.vacating.remove(node);
                 match zone {
                     Some(zone) => zones.nodes.insert(*node, zone.clone()),

@@ -76,7 +76,7 @@ impl Directory {
         let local = Arc::downgrade(&self.local);
         let group = name.clone();
         let hosted = move || {
-            let (_, client) = local.upgrade()?.table.get(&group)?;
+            let client = local.upgrade()?.table.get(&group)?.client;
             // Use the other members if the local replica no longer accepts requests.
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
@@ -98,16 +98,15 @@ impl Directory {
         let hosted = self.local.hosted(name);
         // A replica without a membership has no peers to contact. It gets its membership from the
         // leader, which may first need this very request.
-        if let Ok((replica, client)) = &hosted
-            && !replica.status().voters.is_empty()
+        if let Ok(replica) = &hosted
+            && !replica.group.status().voters.is_empty()
         {
-            return Ok(client.clone());
+            return Ok(replica.client.clone());
         }
         if let Ok(client) = self.placed(name) {
             return Ok(client);
         }
-        let (_, client) = hosted?;
-        Ok(client)
+        Ok(hosted?.client)
     }
 
     /// Returns clients for all groups of the cluster, or for the local groups if there is no

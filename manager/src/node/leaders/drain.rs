@@ -53,7 +53,7 @@ pub(crate) fn drain(
             // Without a majority, a group cannot elect another leader.
             let can_commit = |group: &GroupClient| match leaders.local.operations(group.name()) {
                 Ok(replica) => table
-                    .judge(replica.id().get(), replica.status().voters)
+                    .verdict(replica.id().get(), replica.status().voters)
                     .can_commit(),
                 Err(_) => false,
             };

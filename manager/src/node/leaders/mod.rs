@@ -19,7 +19,7 @@ use crate::node::local_groups::LocalGroups;
 use crate::node::many::each_group;
 use crate::node::monitor::Monitor;
 use crate::observation::peers::{Fitness, Table, Trouble};
-use crate::plan::leaders::{self as plan, Handover, LedGroup};
+use crate::plan::leaders::{self as plan, Candidate, Handover, LedGroup};
 use crate::plan::rank::Rank;
 use crate::requests::control::at_most;
 use crate::requests::forward::GroupClient;
@@ -134,7 +134,11 @@ impl<'a> Leaders<'a> {
                 .filter(|node| led.candidates.contains(node))
                 .filter_map(|node| {
                     let lag = lag(&progress, node)?;
-                    Some((node, led.rank(node), lag))
+                    Some(Candidate {
+                        node,
+                        rank: led.rank(node),
+                        lag,
+                    })
                 });
             let successor = plan::successor(candidates, 0)
                 .ok_or_else(|| self.no_successor(group, &progress))?;
@@ -255,7 +259,7 @@ impl<'a> Leaders<'a> {
         let Observed { client, progress } = observed;
         let state = self.local.peers.cluster();
         let voters = progress.voters.iter().copied();
-        let rank = |node| Rank::of(&state, table, (client.name(), client.id()), node);
+        let rank = |node| Rank::of(&state, table, client.name(), client.id(), node);
         // A rebuild copies the leader's state, so it chooses the leader itself.
         let is_pinned = state.operations.rebuild_in(client.name()).is_some();
         let could_lead = |&node: &u64| {

@@ -13,7 +13,7 @@ use crate::data::meta::MetaState;
 use crate::node::local_groups::LocalGroups;
 use crate::observation::compare::Doubt;
 use crate::observation::peers::{Disk, Fitness, Table, Trouble};
-use crate::plan::leaders::successor;
+use crate::plan::leaders::{Candidate, successor};
 use crate::plan::rank::Rank;
 
 /// Checks this node's own row in the table periodically. The task does not keep the manager alive.
@@ -81,7 +81,7 @@ fn better_voter(
     is_unfit: bool,
 ) -> Option<u64> {
     let sample = group.sample();
-    let rank = |node| Rank::of(state, table, (group.name(), group.id()), node);
+    let rank = |node| Rank::of(state, table, group.name(), group.id(), node);
     let own = rank(me);
     let last_index = sample.status.last_log_index.unwrap_or(0);
     // Only a leader has followers.
@@ -94,9 +94,14 @@ fn better_voter(
         })
         .filter_map(|follower| {
             let lag = last_index.saturating_sub(follower.matched?);
-            Some((follower.node, rank(follower.node), lag))
+            Some(Candidate {
+                node: follower.node,
+                rank: rank(follower.node),
+                lag,
+            })
         })
-        .filter(|(_, theirs, _)| {
+        .filter(|candidate| {
+            let theirs = candidate.rank;
             theirs.fitness < Fitness::Unable
                 && theirs.ability() < own.ability()
                 && (is_unfit || theirs.doubt < own.doubt)

@@ -80,8 +80,7 @@ impl Steering<'_> {
             .groups
             .iter()
             .filter(|(name, group)| {
-                let zone =
-                    |node| Rank::of(state, &table, (name, GroupId::new(group.id)), node).zone;
+                let zone = |node| Rank::of(state, &table, name, GroupId::new(group.id), node).zone;
                 is_cut || group.voters.iter().any(|&voter| zone(voter) < zone(me))
             })
             .filter_map(|(name, _)| leaders.local.operations(name).ok())
@@ -106,7 +105,7 @@ impl Steering<'_> {
         };
 
         let rank = |group: &GroupStatus, node| {
-            Rank::of(state, &table, (&group.name, group.id), node).as_leader()
+            Rank::of(state, &table, &group.name, group.id, node).as_leader()
         };
         // A dead peer makes no voter better than another, and must not cause work in every group.
         let groups = led

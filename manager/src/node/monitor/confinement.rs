@@ -99,7 +99,7 @@ impl Situation<'_> {
 
     /// Returns whether a group has a working majority, and another voter that serves.
     fn is_served_elsewhere(self, table: &Table, group: &GroupRecord) -> bool {
-        let verdict = table.judge(group.id, group.voters.iter().copied());
+        let verdict = table.verdict(group.id, group.voters.iter().copied());
         let has_working_peer = verdict
             .serving()
             .any(|voter| voter.node != self.me && voter.state == VoterState::Working);

@@ -250,8 +250,8 @@ impl Monitor {
             let is_spared = is_almost_full
                 && !is_meta
                 && can_commit_without(&table, group.id().get(), &voters, &low);
-            if let Ok((_, client)) = self.local().hosted(group.name()) {
-                client.origin.set_spared(is_spared);
+            if let Ok(hosted) = self.local().hosted(group.name()) {
+                hosted.client.origin.set_spared(is_spared);
             }
             if is_spared {
                 spared.push(group.id().get());
@@ -678,7 +678,7 @@ impl State {
             groups.failed.keys().cloned().partition(|name| {
                 local
                     .hosted(name)
-                    .is_ok_and(|(_, client)| client.origin.is_contradicted())
+                    .is_ok_and(|hosted| hosted.client.origin.is_contradicted())
             });
         if !contradicted.is_empty() {
             reasons.push(Reason::Contradicted {
@@ -766,7 +766,7 @@ fn can_commit_without(
 ) -> bool {
     voters.iter().all(|set| {
         table
-            .judge(id, set.iter().copied())
+            .verdict(id, set.iter().copied())
             .can_commit_without(&|node| low.contains(&node))
     })
 }

@@ -44,12 +44,12 @@ impl LinkWatch {
     /// Updates the gauges from the status of the links, and returns any events about unsafe
     /// timeouts.
     ///
-    /// The closure `judge` takes a peer ID and a round-trip time, and returns a warning if the Raft
+    /// The closure `warning_for` takes a peer ID and a round-trip time, and returns a warning if the Raft
     /// timeouts are too short for that time.
     pub(crate) fn observe(
         &mut self,
         links: &[LinkStatus],
-        judge: impl Fn(u64, Duration) -> Option<TimingWarning>,
+        warning_for: impl Fn(u64, Duration) -> Option<TimingWarning>,
     ) -> Vec<Event> {
         let mut events = Vec::new();
         for link in links {
@@ -64,7 +64,7 @@ impl LinkWatch {
                 events.extend(
                     track
                         .timing
-                        .turn(peer, round_trip, |time| judge(peer, time)),
+                        .turn(peer, round_trip, |time| warning_for(peer, time)),
                 );
             }
             let has_warned = track.timing.raised.is_some();
@@ -99,10 +99,10 @@ impl TimingTrack {
         &mut self,
         peer: u64,
         round_trip: Duration,
-        judge: impl Fn(Duration) -> Option<TimingWarning>,
+        warning_for: impl Fn(Duration) -> Option<TimingWarning>,
     ) -> Option<Event> {
         let with_margin = |time: Duration| time.saturating_add(time / ROOM);
-        let now = judge(round_trip);
+        let now = warning_for(round_trip);
         match (self.raised, now) {
             (None, None) => None,
             (Some(raised), Some(now)) if now.round_trip <= with_margin(raised.round_trip) => {
@@ -115,7 +115,7 @@ impl TimingTrack {
                 Some(Event::TimingUnsafe { warning: now })
             }
             (Some(_), None) => {
-                if let Some(still) = judge(with_margin(round_trip)) {
+                if let Some(still) = warning_for(with_margin(round_trip)) {
                     self.current = Some(still);
                     return None;
                 }

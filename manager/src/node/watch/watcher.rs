@@ -300,7 +300,7 @@ impl Watch {
         );
         let me = self.transport.node_id().get();
         let timing = link_watch.observe(&links, |peer, round_trip| {
-            judge(&active, me, peer, round_trip)
+            timing_warning(&active, me, peer, round_trip)
         });
         for event in timing {
             self.events.raise(event);
@@ -359,7 +359,7 @@ impl Watch {
 ///
 /// If several groups are affected, the warning is for the group with the shortest heartbeat
 /// interval.
-fn judge(
+fn timing_warning(
     groups: &[&KnownGroup],
     me: u64,
     peer: u64,

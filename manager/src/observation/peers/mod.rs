@@ -284,7 +284,7 @@ impl Peers {
         } else {
             Link::Up
         };
-        let has_left = cluster.standing(node).is_some() && !cluster.stays(node);
+        let has_left = cluster.standing(node).is_some() && !cluster.is_joining_or_member(node);
         Row {
             link,
             is_stopping: has_left || cluster.is_vacating(node) || cluster.operations.drains(node),

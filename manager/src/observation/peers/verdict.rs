@@ -69,8 +69,13 @@ pub struct GroupVerdict {
 }
 
 impl Table {
-    /// Judges the group with the ID `group`, which has these `voters` and should have as many.
-    pub(crate) fn judge(&self, group: u64, voters: impl IntoIterator<Item = u64>) -> GroupVerdict {
+    /// Returns the verdict on the group with the ID `group`, which has these `voters` and should have as
+    /// many.
+    pub(crate) fn verdict(
+        &self,
+        group: u64,
+        voters: impl IntoIterator<Item = u64>,
+    ) -> GroupVerdict {
         let nodes: Vec<u64> = voters.into_iter().collect();
         let voters = nodes.iter().map(|&node| Voter {
             unlinked: nodes
@@ -226,7 +231,7 @@ mod tests {
         for &(node, trouble) in troubles {
             table.add_trouble(node, GROUP, trouble);
         }
-        table.judge(GROUP, 1..=3)
+        table.verdict(GROUP, 1..=3)
     }
 
     fn indispensable(verdict: &GroupVerdict) -> Vec<u64> {
@@ -255,7 +260,7 @@ mod tests {
     fn voter_that_is_low_on_space_stands_in_for_no_other_while_the_group_accepts_data() {
         let with_low = |nodes| {
             let table = Table::default().with(nodes, |row| row.disk = Disk::Low);
-            table.judge(GROUP, 1..=3)
+            table.verdict(GROUP, 1..=3)
         };
         let one = with_low(&[3]);
         assert!(one.is_served() && one.is_complete());
@@ -274,10 +279,10 @@ mod tests {
 
     #[test]
     fn node_that_connects_the_others_is_indispensable() {
-        let verdict = Table::default().cut(1, 3).judge(GROUP, 1..=3);
+        let verdict = Table::default().cut(1, 3).verdict(GROUP, 1..=3);
         assert!(verdict.is_served());
         assert_eq!((indispensable(&verdict), verdict.spare()), (vec![2], 0));
-        let isolated = Table::down(&[2]).cut(1, 3).judge(GROUP, 1..=3);
+        let isolated = Table::down(&[2]).cut(1, 3).verdict(GROUP, 1..=3);
         assert!(!isolated.can_commit());
     }
 
@@ -293,7 +298,7 @@ mod tests {
             let cuts = cuts.into_iter().filter(|it| it.0 != it.1);
             let table = cuts.fold(Table::down(&down), |table, (a, b)| table.cut(a, b));
             let table = table.with(&low, |row| row.disk = Disk::Low);
-            let verdict = table.judge(GROUP, 1..=count);
+            let verdict = table.verdict(GROUP, 1..=count);
             if verdict.is_served() && lost.len() <= verdict.spare() {
                 prop_assert!(verdict.survives(&|it| lost.contains(&it)));
             }

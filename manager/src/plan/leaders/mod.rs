@@ -47,16 +47,21 @@ impl LedGroup {
     }
 }
 
-/// Returns the best of `candidates` as the next leader of one group. Each candidate is given with
-/// its rank and the number of entries that it lacks. `salt` breaks ties, so that groups with
-/// different salts go to different nodes.
-pub(crate) fn successor(
-    candidates: impl Iterator<Item = (u64, Rank, u64)>,
-    salt: u64,
-) -> Option<u64> {
+/// A voter that could become the next leader of a group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) node: u64,
+    pub(crate) rank: Rank,
+    /// The number of log entries that the voter lacks.
+    pub(crate) lag: u64,
+}
+
+/// Returns the best of `candidates` as the next leader of one group. `salt` breaks ties, so that
+/// groups with different salts go to different nodes.
+pub(crate) fn successor(candidates: impl Iterator<Item = Candidate>, salt: u64) -> Option<u64> {
     candidates
-        .min_by_key(|&(node, rank, lag)| (rank.as_leader(), lag, node ^ salt))
-        .map(|(node, ..)| node)
+        .min_by_key(|&Candidate { node, rank, lag }| (rank.as_leader(), lag, node ^ salt))
+        .map(|candidate| candidate.node)
 }
 
 /// A planned leadership transfer.
@@ -127,11 +132,15 @@ impl<'a> Assignment<'a> {
             return Self::pinned(group);
         };
         // If the leader cannot stay, start with any candidate. Cycle cancelling finds the best one.
-        let stays = eligible.contains(&group.leader);
+        let is_leader_eligible = eligible.contains(&group.leader);
         Self {
             group,
             eligible,
-            holder: if stays { group.leader } else { first },
+            holder: if is_leader_eligible {
+                group.leader
+            } else {
+                first
+            },
         }
     }
 

@@ -16,10 +16,10 @@ impl Model<'_> {
             .iter()
             .copied()
             .filter(|&voter| group.loses(&self.nodes[voter]));
-        let staying = group.voters.len() - departing.clone().count();
+        let remaining = group.voters.len() - departing.clone().count();
         let from = departing.min_by_key(|&voter| Reverse(self.rank(group, voter).as_holder()));
 
-        let change = if staying < group.count {
+        let change = if remaining < group.count {
             let change_to = |to: usize| Change { from, to: Some(to) };
             let to = self
                 .receivers(group)
@@ -69,16 +69,18 @@ impl Model<'_> {
     /// Returns the next change that removes a surplus voter.
     pub(super) fn trim(&self, group: usize) -> Option<Change> {
         let group = &self.groups[group];
-        let staying = self.staying(group);
-        if staying.clone().count() <= group.count || !self.is_settled(group) || self.is_held(group)
+        let remaining = self.retained_voters(group);
+        if remaining.clone().count() <= group.count
+            || !self.is_settled(group)
+            || self.is_held(group)
         {
             return None;
         }
 
         // If the most doubtful replicas cannot go yet, no better one goes in their place.
         let doubt = |voter| self.rank(group, voter).doubt;
-        let worst_doubt = staying.clone().map(doubt).max()?;
-        let from = staying
+        let worst_doubt = remaining.clone().map(doubt).max()?;
+        let from = remaining
             .filter(|&from| doubt(from) == worst_doubt)
             .filter(|&from| self.is_possible(group, Change::remove(from)))
             .min_by_key(|&from| {
@@ -189,10 +191,10 @@ impl Model<'_> {
         let mut members = self.nodes.iter().filter(|node| {
             group.record.voters.contains(&node.id) || settings.standby.contains(&node.id)
         });
-        let staying = members.clone().filter(|node| !group.loses(node)).count();
+        let remaining = members.clone().filter(|node| !group.loses(node)).count();
         let are_all_sound =
             members.all(|node| self.table.doubt(node.id, group.record.id) == Doubt::None);
-        if staying > settings.voters && are_all_sound {
+        if remaining > settings.voters && are_all_sound {
             self.planned.push(Planned {
                 group: group.name.clone(),
                 from: None,

@@ -103,7 +103,7 @@ pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
         return false;
     };
     let group = &model.groups[0];
-    model.staying(group).count() > group.count || will_grow(&model)
+    model.retained_voters(group).count() > group.count || will_grow(&model)
 }
 
 /// Returns the voters that `group` keeps once its departing and surplus voters have left. Returns
@@ -116,8 +116,8 @@ pub(super) fn remaining_voters(inputs: Inputs<'_>, group: &GroupName) -> Option<
     while let Some(change) = model.trim(0) {
         model.apply(0, change);
     }
-    let staying = model.staying(&model.groups[0]);
-    Some(staying.map(|voter| model.nodes[voter].id).collect())
+    let remaining = model.retained_voters(&model.groups[0]);
+    Some(remaining.map(|voter| model.nodes[voter].id).collect())
 }
 
 /// Returns a model that has only `group`, as it will be after its current move. Returns `None` if the

@@ -281,7 +281,7 @@ impl<'a> Model<'a> {
     /// the zone that has two of them, but three voters do not.
     fn surviving_count(&self, group: &Group<'_>) -> usize {
         let mut sizes = BTreeMap::<_, usize>::new();
-        for node in self.staying(group).chain(self.receivers(group)) {
+        for node in self.retained_voters(group).chain(self.receivers(group)) {
             *sizes.entry(self.nodes[node].zone).or_default() += 1;
         }
         let survives = |&count: &usize| {
@@ -377,8 +377,8 @@ impl<'a> Model<'a> {
 
     /// Returns the rank of the replica that `node` has of `group`, or would have.
     pub(super) fn rank(&self, group: &Group<'_>, node: usize) -> Rank {
-        let named = (group.name, GroupId::new(group.record.id));
-        Rank::of(self.state, self.table, named, self.nodes[node].id)
+        let id = GroupId::new(group.record.id);
+        Rank::of(self.state, self.table, group.name, id, self.nodes[node].id)
     }
 
     /// Returns the ranks of the voters of `group`.
@@ -401,7 +401,7 @@ impl<'a> Model<'a> {
     }
 
     /// Returns the voters of `group` that need no substitute.
-    pub(super) fn staying(&self, group: &Group<'_>) -> impl Iterator<Item = usize> + Clone {
+    pub(super) fn retained_voters(&self, group: &Group<'_>) -> impl Iterator<Item = usize> + Clone {
         group
             .voters
             .iter()
@@ -432,7 +432,7 @@ impl<'a> Model<'a> {
         }
         let verdict_after = |change: Change| {
             let voters = self.voters_after(group, change).map(|voter| voter.id);
-            self.table.judge(group.record.id, voters)
+            self.table.verdict(group.record.id, voters)
         };
         let before = verdict_after(Change::NONE);
         let after = verdict_after(change);

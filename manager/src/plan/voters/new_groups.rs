@@ -48,7 +48,7 @@ impl<'a> Placer<'a> {
         let can_commit = self
             .model
             .table
-            .judge(NUMBERS_END, ids.clone())
+            .verdict(NUMBERS_END, ids.clone())
             .can_commit();
         let founder = voters
             .iter()
@@ -110,8 +110,8 @@ impl<'a> Placer<'a> {
 
     fn rank(&self, name: &GroupName, node: usize) -> Rank {
         // The group has no ID yet, so use one that no replica has.
-        let group = (name, GroupId::new(NUMBERS_END));
-        Rank::of(self.state, self.model.table, group, self.id(node))
+        let id = GroupId::new(NUMBERS_END);
+        Rank::of(self.state, self.model.table, name, id, self.id(node))
     }
 
     fn id(&self, node: usize) -> u64 {

@@ -103,7 +103,7 @@ async fn dial_messages(
     let screened = unadmitted.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
     local.check_before_probe(theirs, screened.version)?;
     let candidate = candidate(local, theirs, generation, true);
-    probe::judge(peer, &candidate).await?;
+    probe::check_admission(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
 
     // Protocol rule H6: the dialer adopts the connection on `Welcome`, the acceptor on `Confirm`.
@@ -188,7 +188,7 @@ async fn accept_messages(
 
     let candidate = candidate(local, theirs, generation, false);
     tokio::select! {
-        judged = probe::judge(&peer, &candidate) => judged?,
+        checked = probe::check_admission(&peer, &candidate) => checked?,
         // If the new connection closes, cancel the probe that it caused.
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }

@@ -30,7 +30,10 @@ pub(crate) fn probe_limit(rtt: Duration) -> Duration {
 ///
 /// This function is cancel safe. A cancelled probe is treated as if the process had responded, so
 /// that process stays connected.
-pub(crate) async fn judge(peer: &Peer, candidate: &Candidate) -> Result<(), AdmissionRefusal> {
+pub(crate) async fn check_admission(
+    peer: &Peer,
+    candidate: &Candidate,
+) -> Result<(), AdmissionRefusal> {
     loop {
         let verdict = lock(&peer.state.machine).judge(candidate, Instant::now());
         let incumbents = match verdict {

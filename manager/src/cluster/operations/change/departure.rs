@@ -257,7 +257,7 @@ fn lacks_majority(state: &MetaState, table: &Table, group: &GroupName) -> bool {
         .holders(group)
         .filter(|&node| state.role_in(group, node) == Some(GroupRole::Voter));
     let id = state.groups.get(group).map_or(0, |record| record.id);
-    !table.judge(id, voters).can_commit()
+    !table.verdict(id, voters).can_commit()
 }
 
 /// Returns whether a move is adding a voter to `group`.

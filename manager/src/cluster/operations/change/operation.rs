@@ -79,7 +79,7 @@ impl Change<'_> {
         };
         let me = self.cluster.me();
         let table = self.cluster.peers().table();
-        let rank = |node| Rank::of(state, &table, (name, GroupId::new(record.id)), node);
+        let rank = |node| Rank::of(state, &table, name, GroupId::new(record.id), node);
         let better = record
             .voters
             .iter()

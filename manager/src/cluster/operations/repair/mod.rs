@@ -398,7 +398,7 @@ impl Repair<'_> {
             .collect();
         let matched = each_group(names, cluster.config().parallelism, |name| async move {
             // The controller finishes a move, which cannot be done while its source is outvoted.
-            let is_moving = |node| state.is_moving(&name, node) && state.stays(node);
+            let is_moving = |node| state.is_moving(&name, node) && state.is_joining_or_member(node);
             let rebuilt = match state.operations.rebuild_in(&name) {
                 Some(&Intent::Rebuild { node, .. }) => Some(node),
                 _ => None,

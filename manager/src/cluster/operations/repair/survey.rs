@@ -19,7 +19,7 @@ use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::group::NewestLogs;
 use crate::observation::compare::Doubt;
 use crate::observation::peers::{Table, Trouble};
-use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, choose_source, judge};
+use crate::plan::repair::{Candidate, ReplicaState, Survivor, Verdict, assess, choose_source};
 
 /// A group that has lost its majority.
 pub(super) struct LostGroup {
@@ -128,7 +128,7 @@ impl Survey<'_> {
             }
 
             let replicas = Replicas::new(record.id, &first, &second);
-            match replicas.judge(record, &table) {
+            match replicas.assess(record, &table) {
                 Verdict::Working => {}
                 Verdict::Undecided(node, cause) => {
                     let wait = Wait::of(table.is_up(node), replicas.survivor(node, &table).err());
@@ -527,7 +527,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Finds out whether the group can elect a leader without the lost nodes.
-    fn judge(&self, record: &GroupRecord, table: &Table) -> Verdict {
+    fn assess(&self, record: &GroupRecord, table: &Table) -> Verdict {
         let recorded = &record.voters | &record.learners;
         // A busy group keeps changing, but needs no repair if it could elect a leader at first.
         let at_first = self
@@ -535,7 +535,7 @@ impl<'a> Replicas<'a> {
             .iter()
             .map(|(&node, replica)| (node, replica.to_survivor()))
             .collect();
-        if judge(&recorded, &at_first) == Verdict::Working {
+        if assess(&recorded, &at_first) == Verdict::Working {
             return Verdict::Working;
         }
 
@@ -546,7 +546,7 @@ impl<'a> Replicas<'a> {
                 .unwrap_or_else(|cause| Survivor::Unknown(cause.to_string()));
             survivors.insert(node, survivor);
         }
-        judge(&recorded, &survivors)
+        assess(&recorded, &survivors)
     }
 
     /// Returns the replicas that have a log, followed by the backup.

@@ -123,7 +123,7 @@ impl MetaState {
     fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
         match intent {
             Intent::Drain { node, .. } => {
-                self.staying(*node)?;
+                self.joining_or_member_mut(*node)?;
             }
             Intent::Rebuild { group, .. } => self.check_rebuild(group)?,
             _ => {}
@@ -331,7 +331,7 @@ impl MetaState {
             Intent::Add { .. } | Intent::Repair { .. } => false,
             Intent::Remove { node } => is_removed(*node),
             Intent::Replace { old, new } => is_removed(*old) && self.is_full_member(new.node),
-            Intent::Drain { node, .. } => !self.stays(*node),
+            Intent::Drain { node, .. } => !self.is_joining_or_member(*node),
             Intent::Create { family } => self
                 .groups
                 .iter()

@@ -227,7 +227,7 @@ fn admit(
 /// Returns the commands that make the planner move the votes of `node` to other nodes.
 fn vacate(state: &MetaState, node: u64, successor: Option<u64>) -> Vec<MetaCommand> {
     let mut commands = Vec::new();
-    if !state.stays(node) {
+    if !state.is_joining_or_member(node) {
         return commands;
     }
     if state.replication.is_some() {
@@ -251,8 +251,8 @@ fn inherit(state: &MetaState, old: u64, new: &NodeRecord) -> Result<Vec<MetaComm
             "node {old} cannot replace itself; give the new node a new ID"
         )));
     }
-    if !state.stays(old) {
-        if state.stays(node) {
+    if !state.is_joining_or_member(old) {
+        if state.is_joining_or_member(node) {
             // An earlier attempt has recorded the roles.
             return Ok(Vec::new());
         }

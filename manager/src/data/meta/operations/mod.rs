@@ -251,11 +251,11 @@ impl MetaState {
     pub(crate) fn can_cancel(&self, operation: &Operation) -> bool {
         match &operation.intent {
             Intent::Add { record, .. } => self.standing(record.node) == Some(NodeStanding::Joining),
-            Intent::Remove { node } => self.stays(*node),
+            Intent::Remove { node } => self.is_joining_or_member(*node),
             // A repair may have removed the old node, while the new one has never started.
             Intent::Replace { old, new } => {
                 let is_joining = self.standing(new.node) == Some(NodeStanding::Joining);
-                self.stays(*old) || (is_joining && self.checks_operations())
+                self.is_joining_or_member(*old) || (is_joining && self.checks_operations())
             }
             Intent::Rebuild { .. } | Intent::Drain { .. } => true,
             Intent::Create { .. } | Intent::Retire { .. } | Intent::Repair { .. } => false,
@@ -263,7 +263,7 @@ impl MetaState {
     }
 
     /// Returns whether `node` is joining the cluster or is a member of it.
-    pub(crate) fn stays(&self, node: u64) -> bool {
+    pub(crate) fn is_joining_or_member(&self, node: u64) -> bool {
         let standing = self.standing(node);
         matches!(standing, Some(NodeStanding::Joining | NodeStanding::Member))
     }

@@ -40,7 +40,7 @@ impl MetaState {
         {
             nodes.extend(running_nodes);
             if let Some((holder, _)) = running_backup
-                && self.stays(*holder)
+                && self.is_joining_or_member(*holder)
                 && !nodes.contains(holder)
             {
                 backup.clone_from(running_backup);
@@ -89,7 +89,7 @@ impl MetaState {
         sources.retain(|id, &mut source| {
             let earlier = self.operations.repaired.get(id);
             self.operations.get(operation).is_some()
-                && self.stays(source)
+                && self.is_joining_or_member(source)
                 && earlier.is_none_or(|repaired| repaired.operation < operation)
         });
         for group in self.groups.values_mut() {

@@ -132,7 +132,7 @@ fn groups(
 
         view.verdict = observations
             .table
-            .judge(view.id, voters.map(|voter| voter.node));
+            .verdict(view.id, voters.map(|voter| voter.node));
         view.verdict.factor = meta.voters_wanted(name);
         for voter in &mut view.verdict.voters {
             let vitals = observations.vitals.get(&voter.node);
@@ -379,11 +379,11 @@ fn unfinished(groups: &[GroupView], meta: &MetaState) -> Vec<Problem> {
 
     for entry in meta.admitted() {
         let node = entry.record.node;
-        let is_leaving = meta.is_vacating(node) || !meta.stays(node);
+        let is_leaving = meta.is_vacating(node) || !meta.is_joining_or_member(node);
         if !is_leaving || operations.removes(node) {
             continue;
         }
-        let remedy = if meta.stays(node) {
+        let remedy = if meta.is_joining_or_member(node) {
             "if that was interrupted, repeat it, or add the node again to keep it"
         } else {
             "if that was interrupted, repeat it"
