@@ -4,9 +4,9 @@
 //! Events that occur on every call or every second are not stored. They are only counted in the
 //! metrics at `/metrics`. A failure that is being retried is stored once.
 
+mod description;
 mod of_groups;
 mod of_links;
-mod told;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::millis;
 
-pub use self::told::{Told, Weight};
+pub use self::description::{Told, Weight};
 
 /// The maximum number of events in the history. At the limit, the oldest events are dropped.
 ///

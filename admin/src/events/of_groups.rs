@@ -4,8 +4,8 @@ use std::slice::from_ref;
 
 use quicraft_manager::{Event, FormationStage};
 
-use super::told::Weight::{Alarm, Detail, News, Warning};
-use super::told::{Told, list};
+use super::description::Weight::{Alarm, Detail, News, Warning};
+use super::description::{Told, list};
 
 pub(super) fn describe(event: &Event) -> Option<Told> {
     let told = match event {

@@ -6,8 +6,8 @@ use quicraft_transport::close::CloseCode;
 use quicraft_transport::{Event, SnapshotDirection};
 
 use super::EVENTS_KEPT_MAX;
-use super::told::Told;
-use super::told::Weight::{Alarm, Detail, News, Warning};
+use super::description::Told;
+use super::description::Weight::{Alarm, Detail, News, Warning};
 
 /// Describes transport events, and leaves out the repetitions of a failure that is being retried.
 #[derive(Default)]

@@ -10,7 +10,7 @@ mod at;
 #[cfg(windows)]
 #[path = "at_windows.rs"]
 mod at;
-mod folder;
+mod file_system;
 #[cfg(test)]
 pub(crate) mod simulated;
 
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(crate) use anchor::Anchor;
-pub(crate) use folder::create_directory;
+pub(crate) use file_system::create_directory;
 
 use crate::DiskWatch;
 

@@ -165,7 +165,7 @@ const SHORT_TASKS: [(&str, usize); 26] = [
     ("manager/src/cluster/inspection/exports.rs", 1),
     ("manager/src/group/leases.rs", 1),
     ("manager/src/group/machine_tracker.rs", 1),
-    ("manager/src/group/operations.rs", 1),
+    ("manager/src/group/erased.rs", 1),
     ("manager/src/group/parked.rs", 1),
     ("manager/src/group/writes/cycle.rs", 2),
     ("manager/src/requests/forward/call.rs", 1),

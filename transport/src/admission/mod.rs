@@ -14,21 +14,21 @@
 mod hellos;
 mod known;
 mod lineage;
-mod places;
 mod proof;
 mod record;
 mod release;
 mod screen;
+mod slots;
 
 pub use hellos::Hellos;
 pub use known::{KnownAddresses, Learned};
 pub(crate) use lineage::Lineage;
-pub use places::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, receive};
 pub use proof::AuthenticatedNode;
 pub use record::{Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict};
 pub(crate) use release::lowest_release;
 pub(crate) use screen::check_required_version;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
+pub use slots::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, receive};
 
 /// Former name of [`AuthenticatedNode`].
 #[deprecated(since = "0.1.1", note = "renamed to `AuthenticatedNode`")]

@@ -30,9 +30,9 @@ pub(crate) use establish::accept::accept_loop;
 pub(crate) use establish::dial::dial;
 pub(crate) use evict::certificates::certificate_loop;
 pub(crate) use evict::roster::{roster_loop, shut_down};
-#[cfg(feature = "openraft-010")]
-pub(crate) use lanes::answer::unknown_group;
 pub use lanes::append::sender::{AppendStreamReceiver, AppendStreamSender};
+#[cfg(feature = "openraft-010")]
+pub(crate) use lanes::response::unknown_group;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub(crate) use lanes::snapshot::chunks::{Chunks, ReadChunks};
 pub(crate) use node::{LocalNode, NodeSetup};

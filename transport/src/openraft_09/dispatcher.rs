@@ -20,9 +20,9 @@ use super::wire::{
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, undecodable};
-use crate::raft_common::line::{OpenraftVersion, form_of};
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::offload;
+use crate::raft_common::openraft_version::{OpenraftVersion, form_of};
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};

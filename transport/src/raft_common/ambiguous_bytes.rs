@@ -10,7 +10,7 @@
 use std::sync::Mutex;
 
 use super::host_value::EntryDecoder;
-use super::line::form_of;
+use super::openraft_version::form_of;
 use crate::frame::has_ambiguous_bytes;
 use crate::lock::lock;
 use crate::service::CallContext;

@@ -9,8 +9,8 @@ use tokio::io::AsyncRead;
 
 use super::ambiguous_bytes::EntryRefusals;
 use super::codec::in_full;
-use super::line::{OpenraftVersion, RaftTypes};
 use super::node_ids::NodeIds;
+use super::openraft_version::{OpenraftVersion, RaftTypes};
 use super::snapshot::{Claim, ReceiveError, SnapshotIo, SnapshotKeeper, Spawn};
 use super::snapshot_watch::{EventSink, SnapshotWatch, TransferInfo};
 use super::wire::{

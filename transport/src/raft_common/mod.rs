@@ -2,8 +2,8 @@
 //!
 //! The [`client`] module sends requests and snapshots, and the [`dispatcher`] module handles
 //! incoming requests. This code handles messages as bytes. Each openraft version supplies its vote
-//! and log ID types by implementing [`line::RaftTypes`]. Nothing here depends on openraft, so an
-//! application builds only the version that it uses.
+//! and log ID types by implementing [`openraft_version::RaftTypes`]. Nothing here depends on
+//! openraft, so an application builds only the version that it uses.
 
 pub(crate) mod ambiguous_bytes;
 pub(crate) mod client;
@@ -12,9 +12,9 @@ mod command_check;
 pub(crate) mod dispatcher;
 pub(crate) mod errors;
 pub(crate) mod host_value;
-pub(crate) mod line;
 pub(crate) mod node_ids;
 pub(crate) mod offload;
+pub(crate) mod openraft_version;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_sending;
 pub(crate) mod snapshot_watch;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::client::Client;
 use super::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use super::host_value::ValueEncoder;
-use super::line::RaftTypes;
+use super::openraft_version::RaftTypes;
 use super::snapshot::{HashedChunks, HashedPrefix, Offer, SnapshotIo, hash_prefix};
 use super::snapshot_watch::{SnapshotWatch, TransferInfo};
 use super::wire::{

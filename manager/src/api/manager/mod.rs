@@ -2,18 +2,18 @@
 //! other modules.
 //!
 //! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
-//! membership, `operations` covers leadership, health, status and backups, and `replicas` covers
-//! the releases and comparisons that keep replicas equal. `replication` covers rebalancing,
-//! `repair` and `restore` the loss of a majority, and `recorded` the list of operations.
+//! membership, `administration` covers leadership, health, status and backups, and `replicas`
+//! covers the releases and comparisons that keep replicas equal. `replication` covers rebalancing,
+//! `repair` and `restore` the loss of a majority, and `operations` the list of operations.
 //! `diagnostics` carries the files of a bug report. `factory` and `service` connect the cluster to the
 //! application and to requests from other nodes.
 
+mod administration;
 mod cluster;
 pub(crate) mod diagnostics;
 mod factory;
 pub(crate) mod inspector;
 mod operations;
-mod recorded;
 pub(crate) mod renamed;
 mod repair;
 mod replicas;

@@ -12,8 +12,8 @@ mod help_texts;
 mod host;
 mod link_watch;
 mod log_ends;
+mod membership;
 mod report;
-mod standings;
 mod watcher;
 
 pub use assemble::assemble;

@@ -8,7 +8,7 @@ use quinn::{RecvStream, SendStream};
 use tokio::time::{Instant, sleep};
 
 use super::Finally;
-use super::unproven::Unadmitted;
+use super::unadmitted::Unadmitted;
 use crate::admission::{AdmissionRefusal, Candidate, Screened};
 use crate::close::CloseCode;
 use crate::connection_state::{

@@ -21,7 +21,7 @@ use crate::event::Event;
 use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX};
 use crate::link::establish::failure::{AddressError, HandshakeFailure};
 use crate::link::establish::handshake::dial_side;
-use crate::link::establish::unproven::{HandshakeStart, Unadmitted};
+use crate::link::establish::unadmitted::{HandshakeStart, Unadmitted};
 use crate::link::peer_state::{Peer, Problem};
 use crate::link::quic::fallback::marks_dial;
 use crate::link::quic::spare_ports;

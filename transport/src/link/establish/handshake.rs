@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::adopt::{adopt, start};
 use super::failure::{HandshakeFailure, refusal, wait_text};
-use super::unproven::Unadmitted;
+use super::unadmitted::Unadmitted;
 use super::{Finally, probe};
 use crate::admission::{Candidate, Learned, Rank};
 use crate::close::{CloseClass, CloseCode};

@@ -6,9 +6,9 @@ pub(crate) mod dial;
 pub(crate) mod failure;
 pub(crate) mod handshake;
 mod locate;
-pub(crate) mod place;
 pub(crate) mod probe;
-pub(crate) mod unproven;
+pub(crate) mod slot;
+pub(crate) mod unadmitted;
 
 /// A guard that calls a function when dropped.
 pub(crate) struct Finally<F: FnMut()>(pub(crate) F);

@@ -29,8 +29,8 @@ use crate::link::io::call_queue::{CallQueue, LINK_ENDED};
 use crate::link::io::deadline::deadline;
 use crate::link::io::send_queue::Join;
 use crate::link::io::stream::{FrameReadError, FrameReader};
-use crate::link::lanes::answer::{Response, busy, dispatch, limit_response, parse_response};
 use crate::link::lanes::queued_call::queued_call;
+use crate::link::lanes::response::{Response, busy, dispatch, limit_response, parse_response};
 use crate::link::request::Request;
 
 /// Makes one call on the Control lane.

@@ -8,10 +8,10 @@
 //! `snapshot_bytes_per_second` to limit them on a slow path. The `io::turns` module describes the one
 //! exception.
 
-pub(crate) mod answer;
 pub(crate) mod append;
 pub(crate) mod call;
 pub(crate) mod control;
 mod queued_call;
+pub(crate) mod response;
 pub(crate) mod serve;
 pub(crate) mod snapshot;

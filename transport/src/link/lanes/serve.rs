@@ -11,7 +11,7 @@ use crate::close::StreamCode;
 use crate::frame::{FrameKind, Lane};
 use crate::limits::{HELLO_LIMIT, STREAMS_MAX};
 use crate::link::connection::Connection;
-use crate::link::lanes::answer::refuse_unreadable;
+use crate::link::lanes::response::refuse_unreadable;
 use crate::link::lanes::{append, call, snapshot};
 use crate::link::quic::config::StreamGrant;
 

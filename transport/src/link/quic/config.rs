@@ -26,7 +26,7 @@ use crate::limits::{
     LINK_WINDOW_BYTES, LINK_WINDOW_BYTES_MAX, RESET_INTERVAL, STREAM_WINDOW_BYTES,
     STREAMS_GRANTED_FIRST, STREAMS_MAX, UNPROVEN_WINDOW_BYTES,
 };
-use crate::link::establish::place::{HandshakeSlot, TlsWithSlot};
+use crate::link::establish::slot::{HandshakeSlot, TlsWithSlot};
 use crate::link::quic::congestion::AdaptiveFactory;
 
 /// The maximum bytes of Initial packets that quinn buffers for one handshake. A ClientHello with a

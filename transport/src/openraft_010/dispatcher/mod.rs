@@ -39,8 +39,8 @@ use super::wire::{
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
-use crate::raft_common::line::{OpenraftVersion, form_of};
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_common::openraft_version::{OpenraftVersion, form_of};
 use crate::raft_common::snapshot::{SnapshotIo, Spawn};
 use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};

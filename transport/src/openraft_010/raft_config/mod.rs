@@ -10,17 +10,17 @@
 //! on the leader's own disk. A leader that lost such entries in a crash would reuse their log IDs
 //! for different entries. Followers compare only log IDs, so they would keep the old entries.
 
-mod judge;
 mod stagger;
 #[cfg(test)]
 mod tests;
+mod validate;
 
 use std::time::Duration;
 
 use openraft::Config;
 
-pub use judge::{Advice, TimingJudgement, TimingWarning, UnsafeTiming, judge};
 pub use stagger::staggered;
+pub use validate::{Advice, TimingJudgement, TimingWarning, UnsafeTiming, judge};
 
 /// The heartbeat interval of [`lan`], which is safe for round trips of up to 75 ms.
 ///

@@ -39,8 +39,8 @@ pub(crate) use crate::raft_common::wire::SnapshotOfferRequest;
 pub(crate) use crate::raft_common::wire::SnapshotReply;
 
 use super::compat::{MembershipTypes, StandardMembership};
-use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_common::wire::{WireError, check_voters};
 
 /// The first protocol version that has conflict hints and [`method::TRANSFER_VOTE`].

@@ -23,8 +23,8 @@ use std::marker::PhantomData;
 
 use openraft09::NodeId;
 
-use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_common::openraft_version::RaftTypes;
 
 pub(super) use openraft09::{LogId, Vote};
 

@@ -1,6 +1,6 @@
 //! Types that identify a snapshot and describe how much of it a receiver already has.
 
-use crate::raft_common::line::RaftTypes;
+use crate::raft_common::openraft_version::RaftTypes;
 
 /// Identifies a snapshot that a leader wants to send.
 #[derive(Clone, Debug, PartialEq, Eq)]

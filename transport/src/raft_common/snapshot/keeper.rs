@@ -27,7 +27,7 @@ use tokio::try_join;
 use super::hashing::HashedPrefix;
 use super::{Claim, LeftPart, Offer, ReceiveError, SnapshotIo, SnapshotSink};
 use crate::GroupId;
-use crate::raft_common::line::RaftTypes;
+use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_limits::{
     PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CLAIMS_MAX, SNAPSHOT_HASH_BYTES,
 };

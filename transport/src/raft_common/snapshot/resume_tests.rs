@@ -13,8 +13,8 @@ use tokio::time::{Duration, Instant, advance};
 
 use super::tests::{bytes, joined};
 use super::*;
-use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
+use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CLAIMS_MAX};
 
 const MS: Duration = Duration::from_millis(1);

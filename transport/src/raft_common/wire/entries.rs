@@ -10,7 +10,7 @@ use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
 use crate::raft_common::host_value::{AmbiguousBytes, LeaderLog, ValueEncoder};
-use crate::raft_common::line::RaftTypes;
+use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 
 /// The size in bytes of a length prefix within a frame.

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::codec::{Codec, CodecError, RaftCodec};
 use super::host_value::ValueEncoder;
-use super::line::RaftTypes;
+use super::openraft_version::RaftTypes;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
 pub(crate) use self::entries::{

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{WireError, check_leader_vote, decode, encode_tagged, split_tag};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::line::RaftTypes;
+use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_common::snapshot::{Claim, Offer};
 use crate::raft_limits::SNAPSHOT_HASH_BYTES;
 

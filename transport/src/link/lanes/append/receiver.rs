@@ -24,12 +24,12 @@ use crate::limits::SESSION_REQUESTS_MAX;
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::{FrameReadError, FrameReader, Step};
-use crate::link::lanes::answer::{
+use crate::link::lanes::append::parts::ReceivedParts;
+use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
+use crate::link::lanes::response::{
     context, limit_response, panicked, report_unreadable, response_frame, stop_code, unknown_group,
     unregistered_during,
 };
-use crate::link::lanes::append::parts::ReceivedParts;
-use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::lock::lock;
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 use crate::{Refusal, batch};

@@ -24,9 +24,9 @@ use crate::link::io::call_queue::LINK_ENDED;
 use crate::link::io::call_slots::CallSlot;
 use crate::link::io::deadline::remaining_ms;
 use crate::link::io::stream::write_frames;
-use crate::link::lanes::answer::{is_call_response, parse_response};
 use crate::link::lanes::call::state::CallStream;
 use crate::link::lanes::queued_call::queued_call;
+use crate::link::lanes::response::{is_call_response, parse_response};
 use crate::link::request::Request;
 use crate::lock::lock;
 

@@ -26,7 +26,7 @@ use crate::link::io::budget::BudgetShare;
 use crate::link::io::deadline::{deadline, passed};
 use crate::link::io::send_queue::{Hold, Join, SendQueue};
 use crate::link::io::stream::{FrameReadError, FrameReader};
-use crate::link::lanes::answer::{
+use crate::link::lanes::response::{
     Response, busy, deadline_passed, dispatch, limit_response, response_frame, stop_code, too_large,
 };
 

@@ -18,7 +18,7 @@ use crate::link::connection::Connection;
 use crate::link::io::call_queue::{CallQueue, LINK_ENDED};
 use crate::link::io::send_queue::{Join, Queued, SendQueueFull};
 use crate::link::io::stream::FrameReader;
-use crate::link::lanes::answer::{is_call_response, parse_response};
+use crate::link::lanes::response::{is_call_response, parse_response};
 
 /// Returns the maximum number of frames per write, which is about a quarter of the calls in flight.
 ///

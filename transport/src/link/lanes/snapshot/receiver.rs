@@ -23,7 +23,7 @@ use crate::limits::{REPORT_INTERVAL, SNAPSHOT_PROGRESS_BYTES};
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::FrameReader;
-use crate::link::lanes::answer::{
+use crate::link::lanes::response::{
     context, deadline_passed, panicked, refuse_unreadable, response_frame, unknown_group,
     unregistered_during,
 };

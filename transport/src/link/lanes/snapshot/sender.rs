@@ -21,7 +21,7 @@ use crate::link::failure::Failure;
 use crate::link::io::budget::{Budget, BudgetShare};
 use crate::link::io::deadline::passed;
 use crate::link::io::stream::{FrameReader, WriteStream};
-use crate::link::lanes::answer::parse_response;
+use crate::link::lanes::response::parse_response;
 use crate::link::request::Request;
 
 /// The source of a transfer's bytes.
