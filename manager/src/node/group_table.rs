@@ -72,6 +72,19 @@ impl Groups {
         );
     }
 
+    /// Releases the name and the ID of a group that is starting or running.
+    fn release(&mut self, name: &GroupName) {
+        self.wake(name);
+        self.active.remove(name);
+        if let Some(slot) = self.by_name.remove(name) {
+            if slot.hosted.is_some() {
+                self.counts.all -= 1;
+            }
+            self.names.remove(&slot.id);
+        }
+        self.debug_assert_consistent();
+    }
+
     /// Makes a resting group active.
     fn wake(&mut self, name: &GroupName) {
         if let Some(slot) = self.by_name.get_mut(name)
@@ -122,18 +135,19 @@ impl GroupTable {
         })
     }
 
-    /// Removes a group, which releases its name and ID.
-    pub(crate) fn remove(&self, name: &GroupName) {
+    /// Removes a running `group`, which releases its name and ID. Returns `false` if it has already
+    /// been removed, in which case its name may belong to another group.
+    pub(crate) fn remove(&self, group: &Arc<dyn GroupOperations>) -> bool {
         let mut groups = self.groups();
-        groups.wake(name);
-        groups.active.remove(name);
-        if let Some(slot) = groups.by_name.remove(name) {
-            if slot.hosted.is_some() {
-                groups.counts.all -= 1;
-            }
-            groups.names.remove(&slot.id);
+        let is_listed = groups
+            .by_name
+            .get(group.name())
+            .and_then(|slot| slot.hosted.as_ref())
+            .is_some_and(|hosted| Arc::ptr_eq(&hosted.group, group));
+        if is_listed {
+            groups.release(group.name());
         }
-        groups.debug_assert_consistent();
+        is_listed
     }
 
     /// Prevents further groups from starting.
@@ -295,7 +309,7 @@ impl Reservation<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
-            self.table.remove(name);
+            self.table.groups().release(name);
         }
     }
 }

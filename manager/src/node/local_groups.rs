@@ -174,16 +174,22 @@ impl LocalGroups {
         let group = self.operations(name)?;
         // The ID stays reserved until the Raft has shut down.
         let result = group.shutdown().await;
-        self.remove(name);
+        self.remove(&group);
         result
     }
 
-    /// Removes a group that has shut down.
-    pub(crate) fn remove(&self, name: &GroupName) {
-        lock(&self.repairable).remove(name);
-        self.table.remove(name);
+    /// Removes a group that has shut down, unless a concurrent call has done so.
+    pub(crate) fn remove(&self, group: &Arc<dyn GroupOperations>) {
+        // The lock keeps a new group of the same name from adding its entry in between.
+        let mut repairable = lock(&self.repairable);
+        if !self.table.remove(group) {
+            return;
+        }
+        repairable.remove(group.name());
+        drop(repairable);
+
         self.raise(Event::GroupClosed {
-            group: name.clone(),
+            group: group.name().clone(),
         });
     }
 

@@ -48,6 +48,20 @@ async fn removed_group_serves_no_requests_and_frees_its_name() {
     cluster.open(leader, 0).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn late_stop_does_not_remove_a_restarted_group() {
+    let cluster = three_voters().await;
+    let manager = cluster.manager(1);
+    let name = orders(0);
+    let mut late_stop = Box::pin(manager.stop_group(&name));
+    assert!(futures_util::FutureExt::now_or_never(&mut late_stop).is_none());
+
+    manager.stop_group(&name).await.unwrap();
+    cluster.open(1, 0).await.unwrap();
+    late_stop.await.unwrap();
+    assert_eq!(manager.group_names(), [orders(0)]);
+}
+
 /// The leader is partitioned, and its disk stalls for longer than `shutdown_timeout`.
 #[tokio::test(start_paused = true)]
 async fn shutdown_timeout_fails_pending_requests_without_panicking() {

@@ -516,8 +516,8 @@ impl RaftManager {
             }
 
             let named = groups
-                .into_iter()
-                .map(|group| (group.name().clone(), group))
+                .iter()
+                .map(|group| (group.name().clone(), Arc::clone(group)))
                 .collect();
             let results = each_group(named, self.config().parallelism, |group| {
                 let leadership = drained.get(group.name()).cloned();
@@ -531,8 +531,8 @@ impl RaftManager {
                 }
             })
             .await;
-            for result in &results {
-                local.remove(&result.group);
+            for group in &groups {
+                local.remove(group);
             }
             local.stop_services();
             // The gauges keep the values of this last report.
