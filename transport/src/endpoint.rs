@@ -284,7 +284,7 @@ impl TransportBuilder {
             local.events.raise(event);
         }
         if !self.holds_connections {
-            local.accepting.cancel();
+            local.start_accepting();
         }
 
         local.spawn(accept_loop(Arc::clone(&local)));

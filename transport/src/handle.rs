@@ -184,7 +184,7 @@ impl TransportHandle {
     /// has asked for.
     #[doc(hidden)]
     pub fn accept_connections(&self) {
-        self.local.accepting.cancel();
+        self.local.start_accepting();
     }
 
     /// Returns the boot ID, a random value chosen each time this node starts.

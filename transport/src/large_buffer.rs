@@ -42,7 +42,8 @@ impl LargeBuffer {
 
     #[cold]
     fn grow(&mut self, additional: usize) {
-        let size = (self.0.len() + additional).max(2 * self.0.capacity());
+        let needed = self.0.len() + additional;
+        let size = needed.max(2 * self.0.capacity());
         if size <= LARGE_BYTES || self.0.capacity() >= MAPPED_BYTES {
             self.0.reserve(additional);
             return;

@@ -222,7 +222,8 @@ impl ConnectionStateMachine {
             Verdict::Admit => {}
             Verdict::Refuse(refusal) if refusal.code == CloseCode::Superseded && !dialled => {
                 self.record.adopt_draining(candidate);
-                self.drain(candidate.connection, false, CloseCode::Retired, now);
+                let peers_done = false;
+                self.drain(candidate.connection, peers_done, CloseCode::Retired, now);
                 return Adoption::Loser(take(&mut self.actions));
             }
             Verdict::Refuse(refusal) => return Adoption::Refused(refusal),

@@ -223,6 +223,7 @@ impl FrameHeader {
     pub fn encode(&self, buffer: &mut BytesMut) {
         let flags = if self.trace.is_some() { FLAG_TRACE } else { 0 };
         let mut fixed = [0; HEADER_BYTES];
+        // On the wire, kinds are numbered from 1 and lanes from 0.
         fixed[0] = self.kind as u8 + 1;
         fixed[1] = self.lane as u8;
         fixed[2..4].copy_from_slice(&self.method.to_be_bytes());

@@ -41,7 +41,11 @@ pub(super) fn if_exists<T>(
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io_error(action, path)(error)),
+        Err(source) => Err(IncarnationError::Io {
+            action,
+            path: path.to_path_buf(),
+            source,
+        }),
     }
 }
 

@@ -93,7 +93,11 @@ impl KeptFiles {
             if let Some(text) = &*lock(known) {
                 // The error should name the lost file, and not the temporary one.
                 replace_privately(&path, text).map_err(|error| match error {
-                    IncarnationError::Io { source, .. } => io_error("restore", &path)(source),
+                    IncarnationError::Io { source, .. } => IncarnationError::Io {
+                        action: "restore",
+                        path: path.clone(),
+                        source,
+                    },
                     other => other,
                 })?;
             }

@@ -142,7 +142,8 @@ impl Peer {
             let link = action.connection().and_then(|id| self.state.connection(id));
             match (action, link) {
                 (ConnectionAction::Dial, _) => {
-                    let dialling = (self.local.dial)(self.clone());
+                    let dial = self.local.dial;
+                    let dialling = dial(self.clone());
                     self.local
                         .spawn_owned(self.local.task_owner.own_boxed("dial", dialling));
                 }
@@ -211,7 +212,7 @@ impl Peer {
     pub(crate) fn was_refused(&self, address: SocketAddr, refusal: &AdmissionRefusal) {
         if refusal.code != CloseCode::Superseded {
             self.state
-                .record_refusal(LastRefusal::with_code(false, refusal.code, &refusal.detail));
+                .record_refusal(LastRefusal::of_this_node(refusal.code, &refusal.detail));
         }
         self.local.events.refused(self.id(), address, refusal);
     }
@@ -219,8 +220,7 @@ impl Peer {
     /// Records that the peer refused this node, and raises the event.
     pub(crate) fn refused_us(&self, code: CloseCode) {
         if code != CloseCode::Superseded {
-            self.state
-                .record_refusal(LastRefusal::with_code(true, code, ""));
+            self.state.record_refusal(LastRefusal::of_peer(code));
         }
         if code == CloseCode::StaleIncarnation {
             self.local.detect_restore(self.id());
@@ -431,7 +431,9 @@ impl PeerState {
     /// Releases all connections because this node is stopping. No connection is adopted afterwards.
     pub(crate) fn release(&self) {
         let mut machine = lock(&self.machine);
-        drop(machine.handle(ConnectionEvent::Stop, Instant::now(), 0.0));
+        // Stopping schedules no dial, so it needs no random number.
+        let no_jitter = 0.0;
+        drop(machine.handle(ConnectionEvent::Stop, Instant::now(), no_jitter));
         self.publish(&machine);
         let link = self.link.swap(None);
         let connections = std::mem::take(&mut *lock(&self.connections));

@@ -5,6 +5,9 @@ use bytes::Bytes;
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::{GroupId, TraceContext};
 
+/// The ID of a frame until its lane assigns the real one.
+pub(crate) const UNASSIGNED_ID: u64 = 0;
+
 /// An outgoing request with an opaque body.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

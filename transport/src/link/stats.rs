@@ -184,10 +184,21 @@ pub struct LastRefusal {
 }
 
 impl LastRefusal {
-    /// Describes a refusal with the close `code` that has just happened.
-    pub(crate) fn with_code(by_peer: bool, code: CloseCode, detail: &str) -> Self {
+    /// Describes the peer's refusal of this node, which has just happened.
+    pub(crate) fn of_peer(code: CloseCode) -> Self {
         Self {
-            by_peer,
+            by_peer: true,
+            reason: code.label(),
+            code: Some(code),
+            detail: String::new(),
+            at: Instant::now(),
+        }
+    }
+
+    /// Describes this node's refusal of the peer, which has just happened.
+    pub(crate) fn of_this_node(code: CloseCode, detail: &str) -> Self {
+        Self {
+            by_peer: false,
             reason: code.label(),
             code: Some(code),
             detail: detail.to_owned(),

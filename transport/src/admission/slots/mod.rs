@@ -109,6 +109,7 @@ type Source = (IpAddr, bool);
 const fn source(knock: &Knock) -> Source {
     match knock.address {
         IpAddr::V6(address) if !knock.known => {
+            // Clear the lower 64 bits, which leaves the /64 prefix.
             let subnet = address.to_bits() >> 64 << 64;
             (IpAddr::V6(Ipv6Addr::from_bits(subnet)), false)
         }

@@ -25,7 +25,7 @@ pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
     let Some(endpoint) = local.endpoint() else {
         return;
     };
-    local.accepting.cancelled().await;
+    local.wait_until_accepting().await;
 
     while let Some(incoming) = endpoint.accept().await {
         if local.is_closing() {

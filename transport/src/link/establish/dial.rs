@@ -70,6 +70,7 @@ fn report_refusal(peer: &Peer, failure: &HandshakeFailure) {
 /// so on. A quick restart of a peer therefore causes no warning, but a firewall that blocks the
 /// peer does.
 const fn is_logged(failed: u32) -> bool {
+    // This holds for the powers of eight: 8, 64, 512 and so on.
     failed > 1 && failed.is_power_of_two() && failed.ilog2().is_multiple_of(3)
 }
 

@@ -102,12 +102,13 @@ async fn dial_messages(
     let versions = (welcome.version, welcome.version);
     let screened = unadmitted.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
     local.check_before_probe(theirs, screened.version)?;
-    let candidate = candidate(local, theirs, generation, true);
+    let dialled = true;
+    let candidate = candidate(local, theirs, generation, dialled);
     probe::check_admission(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
 
     // Protocol rule H6: the dialer adopts the connection on `Welcome`, the acceptor on `Confirm`.
-    let adopted = adopt(peer, unadmitted, screened, candidate, theirs, true)?;
+    let adopted = adopt(peer, unadmitted, screened, candidate, theirs, dialled)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);
         return Err(error);
@@ -186,7 +187,8 @@ async fn accept_messages(
     let _ended = Finally(|| peer.feed(ConnectionEvent::Receded));
     lock(&peer.state.machine).observe(theirs.boot, generation);
 
-    let candidate = candidate(local, theirs, generation, false);
+    let dialled = false;
+    let candidate = candidate(local, theirs, generation, dialled);
     tokio::select! {
         checked = probe::check_admission(&peer, &candidate) => checked?,
         // If the new connection closes, cancel the probe that it caused.
@@ -209,7 +211,7 @@ async fn accept_messages(
         return Err(refusal(CloseCode::BadHello, detail));
     }
 
-    let adopted = adopt(&peer, unadmitted, screened, candidate, theirs, false)?;
+    let adopted = adopt(&peer, unadmitted, screened, candidate, theirs, dialled)?;
     local.found(peer.id(), Learned::Linked, [quic.remote_address()]);
     if let Some(stream) = held.take() {
         start(adopted, stream.send, stream.recv);

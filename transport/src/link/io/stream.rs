@@ -22,6 +22,9 @@ const COPY_BYTES_MAX: usize = 4 * 1024;
 /// time would take the connection lock for every chunk and delay packet processing.
 const BATCH_CHUNKS: usize = 32;
 
+/// Makes quinn return the chunks of a stream in order.
+const ORDERED: bool = true;
+
 /// An error from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameReadError {
@@ -81,7 +84,10 @@ impl FrameReader {
             if let Some(header) = self.assembler.header()? {
                 return Ok(Some(header));
             }
-            let chunk = self.stream.read_chunk(READ_CHUNK_BYTES_MAX, true).await?;
+            let chunk = self
+                .stream
+                .read_chunk(READ_CHUNK_BYTES_MAX, ORDERED)
+                .await?;
             if !self.push(chunk)? {
                 return Ok(None);
             }
@@ -100,7 +106,7 @@ impl FrameReader {
                 return Ok(Step::Frame(frame));
             }
 
-            let read = self.stream.read_chunk(READ_CHUNK_BYTES_MAX, true);
+            let read = self.stream.read_chunk(READ_CHUNK_BYTES_MAX, ORDERED);
             // A frame that has fully arrived is one step, however many packets carried it.
             let chunk = if has_read {
                 match read.now_or_never() {

@@ -20,6 +20,9 @@ pub(crate) const APPEND_STREAMS_FEW: usize = 16;
 /// should be longer than one packet of every stream takes.
 const TURN: Duration = Duration::from_millis(100);
 
+/// The priority that quinn gives to a new stream.
+const DEFAULT_PRIORITY: i32 = 0;
+
 /// Raises and lowers the priority of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
@@ -47,7 +50,7 @@ impl Turns {
                 let priority = if self.is_raised {
                     SHARED_CALLS_PRIORITY
                 } else {
-                    0
+                    DEFAULT_PRIORITY
                 };
                 // If the stream has ended, the next write reports that.
                 drop(stream.set_priority(priority));

@@ -31,7 +31,7 @@ use crate::link::io::send_queue::Join;
 use crate::link::io::stream::{FrameReadError, FrameReader};
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::lanes::response::{Response, busy, dispatch, limit_response, parse_response};
-use crate::link::request::Request;
+use crate::link::request::{Request, UNASSIGNED_ID};
 
 /// Makes one call on the Control lane.
 pub(crate) async fn call(
@@ -48,13 +48,13 @@ pub(crate) async fn call(
         });
     }
 
-    let frame = request.into_frame(Lane::Control, 0);
+    let frame = request.into_frame(Lane::Control, UNASSIGNED_ID);
     queued_call(link, &link.control, frame, deadline, None).await
 }
 
 /// Pings the peer. Returns whether it responded before the deadline.
 pub(crate) async fn ping(link: &Connection, deadline: Instant) -> bool {
-    let frame = Frame::bare(FrameKind::Ping, Lane::Control, 0);
+    let frame = Frame::bare(FrameKind::Ping, Lane::Control, UNASSIGNED_ID);
     let result = queued_call(link, &link.control, frame, deadline, None).await;
     matches!(result, Ok(_) | Err(Failure::Refused(_)))
 }
@@ -65,13 +65,14 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
         send_queue,
         pending,
     } = &link.control;
+    let is_crowded = || false;
     let writing = send_queue.write(
         link.counters(),
         Lane::Control,
         &mut stream,
         |_| (Join::Ready, CONTROL_WRITE_FRAMES_MAX),
         |frames| pending.depart(frames),
-        || false,
+        is_crowded,
     );
     let written = tokio::select! {
         written = writing => written,

@@ -39,7 +39,11 @@ const UNMARKED_MAX: usize = 1_024;
 
 /// Returns whether a datagram belongs to a handshake, because it has a long header (RFC 9000, 17.2).
 pub(super) fn is_handshake(datagram: &[u8]) -> bool {
-    datagram.first().is_some_and(|first| first & 0x80 != 0)
+    const LONG_HEADER: u8 = 0x80;
+
+    datagram
+        .first()
+        .is_some_and(|first| first & LONG_HEADER != 0)
 }
 
 /// Returns whether to mark the next dial, after `failed` consecutive failed ones.

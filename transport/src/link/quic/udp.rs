@@ -115,6 +115,7 @@ impl AsyncUdpSocket for CappedSocket {
         let slot = Arc::new(Mutex::new(poller));
 
         let mut pollers = lock(&self.pollers);
+        // Remove dropped pollers only when the list would have to grow, which spreads the cost.
         if pollers.len() == pollers.capacity() {
             pollers.retain(|poller| poller.strong_count() > 0);
         }

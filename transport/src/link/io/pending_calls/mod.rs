@@ -29,6 +29,9 @@ const INDEX_MASK: u64 = CALLS_WAITING_MAX as u64 - 1;
 /// The maximum number of slots that stay allocated while the table is empty.
 const KEPT_SLOTS: usize = 1_024;
 
+/// An ID that no call has.
+const NO_CALL: u64 = 0;
+
 /// The outcome of a pending call.
 #[derive(Debug)]
 pub(crate) enum Outcome {
@@ -70,7 +73,7 @@ struct Table {
 
 #[derive(Debug)]
 struct Slot {
-    /// The call's ID, or 0 if the slot is free.
+    /// The call's ID, or [`NO_CALL`] if the slot is free.
     id: u64,
     deadline: Instant,
     /// Whether the peer may be running the call.
@@ -237,7 +240,7 @@ impl Table {
         };
         match self.slots.get_mut(index) {
             Some(free) => {
-                debug_assert_eq!(free.id, 0, "the free list holds only free slots");
+                debug_assert_eq!(free.id, NO_CALL, "the free list holds only free slots");
                 *free = taken;
             }
             None => self.slots.push(taken),
@@ -261,7 +264,7 @@ impl Table {
             return false;
         };
         let may_be_running = slot.may_be_running;
-        slot.id = 0;
+        slot.id = NO_CALL;
         slot.waker = None;
         slot.outcome = None;
         slot.lane_slot = None;
@@ -284,7 +287,7 @@ fn index_of(id: u64) -> usize {
 
 impl Slot {
     const fn is_pending(&self) -> bool {
-        self.id != 0 && self.outcome.is_none()
+        self.id != NO_CALL && self.outcome.is_none()
     }
 
     fn settle(&mut self, outcome: Outcome) -> Option<Waker> {
@@ -313,7 +316,7 @@ impl Slot {
 #[derive(Debug)]
 pub(crate) struct PendingCall<'a> {
     pending: &'a PendingCalls,
-    /// The call's ID, or 0 once its slot has been freed.
+    /// The call's ID, or [`NO_CALL`] once its slot has been freed.
     id: u64,
     cancels: Option<&'a SendQueue>,
 }
@@ -367,7 +370,7 @@ impl PendingCall<'_> {
 
     /// Marks this guard's slot as freed, and cancels the call if the peer may still be running it.
     fn after_release(&mut self, may_be_running: bool) {
-        let id = std::mem::take(&mut self.id);
+        let id = std::mem::replace(&mut self.id, NO_CALL);
         if may_be_running && let Some(cancels) = self.cancels {
             // There is at most one `Cancel` per sent call, so the limit on calls also bounds these
             // frames.
@@ -378,7 +381,7 @@ impl PendingCall<'_> {
 
 impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if self.id != 0 {
+        if self.id != NO_CALL {
             let may_be_running = lock(&self.pending.table).release(self.id);
             self.after_release(may_be_running);
         }

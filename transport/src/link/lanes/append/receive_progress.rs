@@ -4,7 +4,6 @@
 //! request that arrives quickly is never reported, because its response is enough. Only a `Part` frame
 //! is reported immediately, because the sender needs its budget for the next one.
 
-use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -98,11 +97,7 @@ impl Reports {
                 Some(next) => tokio::select! {
                     biased;
                     () = sleep_until(next) => {}
-                    // This branch is disabled if the reader is gone.
-                    true = self
-                        .arrived
-                        .wait_for(|arrived| arrived.part_end > self.reported)
-                        .map(|result| result.is_ok()) => {}
+                    () = self.wait_for_part() => {}
                 },
                 None => {
                     if self.arrived.changed().await.is_err() {
@@ -114,6 +109,17 @@ impl Reports {
             if let Some(taken) = self.check() {
                 return taken;
             }
+        }
+    }
+
+    /// Waits for a complete `Part` frame that has not been reported. Never returns if the reader is
+    /// gone without leaving one.
+    async fn wait_for_part(&mut self) {
+        let reported = self.reported;
+        let has_new_part = |arrived: &Arrived| arrived.part_end > reported;
+        let is_reader_gone = self.arrived.wait_for(has_new_part).await.is_err();
+        if is_reader_gone {
+            std::future::pending::<()>().await;
         }
     }
 

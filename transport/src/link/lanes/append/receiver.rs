@@ -298,8 +298,9 @@ async fn write(link: &Connection, send: &mut SendStream, mut frames: Vec<Frame>)
     let limit = link.handshake.frame_bytes_max;
     let oversized = frames.iter().position(|frame| frame.body.len() > limit);
     if let Some(index) = oversized {
-        let frame = frames.swap_remove(index);
-        frames.truncate(index);
+        // The refusal ends the stream, so discard the responses that follow it.
+        frames.truncate(index + 1);
+        let frame = frames.remove(index);
         frames.push(limit_response(frame, limit, |size| {
             format!("a response of {size} bytes is over the caller's limit of {limit}")
         }));

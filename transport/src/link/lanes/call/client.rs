@@ -27,7 +27,7 @@ use crate::link::io::stream::write_frames;
 use crate::link::lanes::call::state::CallStream;
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::lanes::response::{is_call_response, parse_response};
-use crate::link::request::Request;
+use crate::link::request::{Request, UNASSIGNED_ID};
 use crate::lock::lock;
 
 /// Makes one call on the Call lane.
@@ -82,7 +82,7 @@ fn small_call(
     deadline: Instant,
     slot: CallSlot,
 ) -> impl Future<Output = Result<Bytes, Failure>> {
-    let frame = request.into_frame(Lane::Call, 0);
+    let frame = request.into_frame(Lane::Call, UNASSIGNED_ID);
     let shared = &link.calls.shared;
     queued_call(
         link,
@@ -104,7 +104,7 @@ async fn large_call(
     // unresponsive group would also block the small calls behind them.
     let _large = wait_for(link, &link.calls.large_budget, bytes, deadline).await?;
     let _share = wait_for(link, &link.call_budget, bytes, deadline).await?;
-    let frame = request.into_frame(Lane::Call, 0);
+    let frame = request.into_frame(Lane::Call, UNASSIGNED_ID);
     timeout_at(deadline, exchange(link, frame, deadline))
         .await
         .unwrap_or(Err(Failure::Timeout))

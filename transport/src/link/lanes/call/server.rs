@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::link::connection::Connection;
 use crate::link::io::budget::BudgetShare;
 use crate::link::io::deadline::{deadline, passed};
-use crate::link::io::send_queue::{Hold, Join, SendQueue};
+use crate::link::io::send_queue::{Hold, Join, Queued, SendQueue};
 use crate::link::io::stream::{FrameReadError, FrameReader};
 use crate::link::lanes::response::{
     Response, busy, deadline_passed, dispatch, limit_response, response_frame, stop_code, too_large,
@@ -80,12 +80,13 @@ pub(crate) async fn serve(
             (join, CALL_WRITE_FRAMES_MAX)
         };
         let is_crowded = || !is_large(&first) && link.has_many_append_streams();
+        let keep_all_frames = |_: &mut VecDeque<Queued>| {};
         let writing = send_queue.write(
             link.counters(),
             Lane::Call,
             &mut send,
             next,
-            |_| {},
+            keep_all_frames,
             is_crowded,
         );
         tokio::pin!(writing);

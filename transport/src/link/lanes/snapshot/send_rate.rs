@@ -8,6 +8,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_TURN_BYTES};
 use crate::lock::lock;
 
+/// The rate that turns the limit off.
+const UNLIMITED: u64 = 0;
+
 /// A rate limiter for snapshot bytes. It allows no bursts, and stores only the earliest time at
 /// which the next chunk may be sent.
 #[derive(Debug)]
@@ -27,7 +30,7 @@ impl SendRate {
     /// Returns the maximum number of snapshot bytes to send in one write. The size is smaller when
     /// a rate limit is configured.
     pub(crate) const fn piece(&self) -> usize {
-        if self.bytes_per_second == 0 {
+        if self.bytes_per_second == UNLIMITED {
             SNAPSHOT_CHUNK_BYTES
         } else {
             SNAPSHOT_TURN_BYTES
@@ -37,7 +40,7 @@ impl SendRate {
     /// Waits until the rate limit allows sending `bytes` more bytes. All snapshot transfers from
     /// this node share the limit, and are served in the order in which they ask.
     pub(crate) async fn turn(&self, bytes: usize) {
-        if self.bytes_per_second == 0 {
+        if self.bytes_per_second == UNLIMITED {
             return;
         }
         let start = {

@@ -195,7 +195,8 @@ fn head_frame(request: Request, length: u64, limit: Duration) -> Frame {
     body.put_u64(length);
     body.put_slice(&request.body);
     let body = body.freeze();
-    let mut frame = Request { body, ..request }.into_frame(Lane::Snapshot, 1);
+    let first_id = 1;
+    let mut frame = Request { body, ..request }.into_frame(Lane::Snapshot, first_id);
     frame.header.deadline_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
     frame
 }

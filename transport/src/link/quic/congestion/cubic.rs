@@ -70,7 +70,9 @@ impl Cubic {
         }
 
         self.plateau = self.window;
-        self.window = (self.window * BETA).max(window_min as f64).min(self.window);
+        let reduced = (self.window * BETA).max(window_min as f64);
+        // A window that is already below the minimum must not grow.
+        self.window = reduced.min(self.window);
         self.reduced = self.window;
         self.reduced_at = now;
         true

@@ -141,7 +141,8 @@ impl Path {
 
         let burst_bytes = u64::from(UNACKNOWLEDGED_PACKETS_MAX + 1) * self.packet_bytes;
         let burst = Duration::from_micros(burst_bytes * 1_000_000 / self.rate().max(1));
-        (QUEUE_PACED + burst.min(BURST_MAX)).max(self.base_rtt() / QUEUE_DIVISOR)
+        let target = QUEUE_PACED + burst.min(BURST_MAX);
+        target.max(self.base_rtt() / QUEUE_DIVISOR)
     }
 
     /// Returns the delay that jitter typically adds to the base round-trip time.

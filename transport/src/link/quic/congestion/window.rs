@@ -164,11 +164,11 @@ impl Window {
     /// delays of thread scheduling, which the base round-trip time does not show.
     fn minimum(&self) -> u64 {
         let wanted = if self.is_paced() {
-            WINDOW_MIN
+            WINDOW_MIN.min(self.initial)
         } else {
-            u64::MAX
+            self.initial
         };
-        wanted.min(self.initial).max(2 * self.path.packet_bytes)
+        wanted.max(2 * self.path.packet_bytes)
     }
 
     /// Returns the size of a full packet.
@@ -293,15 +293,16 @@ impl Window {
             self.pacing.end_round(self.limit(rate));
         }
 
-        match self.drain {
-            _ if self.is_in_slow_start() => {}
-            Drain::Sending { before, .. } => self.drain = Drain::Measuring { before },
-            Drain::Measuring { before } => self.end_drain(now, before),
-            Drain::Idle(since) => {
-                self.adjust(now, rate);
-                let interval = DRAIN_INTERVAL.max(self.round.min_rtt * DRAIN_ROUNDS);
-                if now.saturating_duration_since(since) >= interval {
-                    self.start_drain(rate);
+        if !self.is_in_slow_start() {
+            match self.drain {
+                Drain::Sending { before, .. } => self.drain = Drain::Measuring { before },
+                Drain::Measuring { before } => self.end_drain(now, before),
+                Drain::Idle(since) => {
+                    self.adjust(now, rate);
+                    let interval = DRAIN_INTERVAL.max(self.round.min_rtt * DRAIN_ROUNDS);
+                    if now.saturating_duration_since(since) >= interval {
+                        self.start_drain(rate);
+                    }
                 }
             }
         }
@@ -403,7 +404,8 @@ impl Window {
             }
 
             let gained = self.path.rate().saturating_sub(self.previous_estimate);
-            let pays_off = gained > self.previous_estimate / PROBE_DIVISOR * probe.max(1) / 4;
+            let probed_rate = self.previous_estimate / PROBE_DIVISOR * probe.max(1);
+            let pays_off = gained > probed_rate / 4;
             // Bursts leave gaps, so the minimum can hide a queue that the mean already shows.
             let mean_queue = self.path.queue_in(self.round.mean_rtt());
             let should_wait = has_grown
@@ -434,9 +436,14 @@ impl Window {
     /// Switches to the competing window, except on a very short path. A queue on such a path is
     /// usually a busy CPU, and the minimum window already secures a large share.
     fn start_competing(&mut self, now: Instant) {
+        let last_competition = self.last_competition.take();
+        if !self.is_paced() {
+            self.phase = Phase::TRACKING;
+            return;
+        }
+
         let window = self.bytes();
-        self.phase = match self.last_competition.take() {
-            _ if !self.is_paced() => Phase::TRACKING,
+        self.phase = match last_competition {
             Some((ended, cubic)) if now < ended + COMPETITION_MEMORY && cubic.window() > window => {
                 Phase::Competing(cubic)
             }
