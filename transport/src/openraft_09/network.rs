@@ -197,8 +197,8 @@ where
             }
             Unanswered::Unencodable(error) => route.wire(error).into(),
             Unanswered::Failed(error) => {
-                let index = sent.prev.as_ref().map_or(0, |prev| prev.index + 1);
-                if let Some(entry) = refused_entry(&error, index) {
+                let first_index = sent.prev.as_ref().map_or(0, |prev| prev.index + 1);
+                if let Some(entry) = refused_entry(&error, first_index) {
                     self.report_unsendable(&entry);
                 }
                 error.into()

@@ -63,8 +63,9 @@ impl TransportHandle {
             limit.check_size(packed_size)?;
             let mut bytes = BytesMut::new();
             // The default log remembers no entries, so the index does not matter.
-            let size =
-                LeaderLog::default().write(limit.encoder, 0, command, limit.bytes, &mut bytes)?;
+            let log = LeaderLog::default();
+            let index = 0;
+            let size = log.write(limit.encoder, index, command, limit.bytes, &mut bytes)?;
             limit.check_size(size)?;
         }
         Ok(())

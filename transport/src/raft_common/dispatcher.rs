@@ -96,7 +96,9 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         if named == peer.get() {
             return Ok(());
         }
-        if named == 0 && !self.ids.is_fixed() {
+        // No certificate has the ID 0, which stands for a Raft ID that the mapping lacks.
+        let is_unmapped = named == 0;
+        if is_unmapped && !self.ids.is_fixed() {
             let text =
                 format!("the Raft ID that node {peer} uses is not in this node's `NodeIds` yet");
             return Err(Refusal::new(RefusalCode::Busy, text));

@@ -37,6 +37,13 @@ struct SnapshotSending<'a, C: RaftTypes, S, H> {
     stall_limit: Duration,
 }
 
+/// What the peer does with the part of the snapshot that it already has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PartialData {
+    Keep,
+    Discard,
+}
+
 /// Reports the end of an attempt when it is dropped.
 struct Attempt<'a, S: SnapshotIo> {
     snapshots: &'a S,
@@ -153,14 +160,16 @@ where
                 }));
             }
             // Writing is expensive, so first check that the peer runs the group and needs the data.
-            let response = self.request_offer(0, false).await;
-            if let SnapshotOfferReply::Applied(vote) = validate_offer(response, 0)? {
+            // The length is not known yet, and no partial data is valid for a length of 0.
+            let length = 0;
+            let response = self.request_offer(length, PartialData::Keep).await;
+            if let SnapshotOfferReply::Applied(vote) = validate_offer(response, length)? {
                 return Ok(vote);
             }
         }
 
         let (length, mut source) = snapshots.open_for(data, self.peer.id()).await?;
-        let response = self.request_offer(length, false).await;
+        let response = self.request_offer(length, PartialData::Keep).await;
         let prefix = match validate_offer(response, length)? {
             SnapshotOfferReply::Applied(vote) => return Ok(vote),
             SnapshotOfferReply::Nothing => HashedPrefix::default(),
@@ -175,13 +184,13 @@ where
         self.transfer(length, prefix, source).await
     }
 
-    /// Asks the peer how much of the snapshot it already has. If `discard` is `true`, the peer
-    /// discards that data instead.
+    /// Asks the peer how much of the snapshot it already has, or tells it to discard that data.
     async fn request_offer(
         &self,
         length: u64,
-        discard: bool,
+        partial_data: PartialData,
     ) -> Result<SnapshotOfferReply<C::Vote>, CallFailure> {
+        let discard = partial_data == PartialData::Discard;
         let request = SnapshotOfferRequest::<C>::new(
             self.vote.clone(),
             self.last_log_id.cloned(),
@@ -235,7 +244,7 @@ where
     /// response differs from `offer`. The request keeps the peer's partial snapshot from expiring
     /// while this node is hashing.
     async fn check_still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
-        match self.request_offer(length, false).await {
+        match self.request_offer(length, PartialData::Keep).await {
             Ok(SnapshotOfferReply::Kept(kept)) if kept == *offer => Ok(()),
             // The offer has changed, so stop hashing. The retry will ask for the new offer.
             Ok(_) | Err(CallFailure::Raft(_)) => {
@@ -253,7 +262,7 @@ where
     /// node. Returns an error that makes openraft retry immediately. The retry is needed because
     /// the snapshot source cannot be read twice.
     async fn discard_mismatched_prefix(&self, length: u64, offset: u64) -> CallFailure {
-        match self.request_offer(length, true).await {
+        match self.request_offer(length, PartialData::Discard).await {
             Ok(_) | Err(CallFailure::Raft(_)) => CallFailure::Raft(RaftCallError::PrefixMismatch {
                 route: self.client.ends.route,
                 length: offset,
@@ -308,7 +317,9 @@ where
         };
 
         let SnapshotReply::<C> { vote } = decode(&reply).map_err(|error| route.wire(error))?;
-        watch.finished(vote == *self.vote);
+        // A peer that has installed the snapshot has also adopted this leader's vote.
+        let is_installed = vote == *self.vote;
+        watch.finished(is_installed);
         Ok(vote)
     }
 }

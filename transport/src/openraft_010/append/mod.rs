@@ -206,7 +206,8 @@ where
         }
 
         if outage.is_reported() {
-            if !outage.hold().await {
+            let is_reachable = outage.hold().await;
+            if !is_reachable {
                 let error = RaftCallError::StillUnreachable {
                     route,
                     waited: APPEND_HOLD_LIMIT,
@@ -376,7 +377,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         {
             debug_assert!(self.rejection.is_none(), "a rejection must end the session");
             match self.handle_reply(reply) {
-                Some(later @ Ok(Ok(_))) => item = later,
+                Some(acknowledgement @ Ok(Ok(_))) => item = acknowledgement,
                 rejection => self.rejection = rejection,
             }
         }

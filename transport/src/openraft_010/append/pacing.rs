@@ -89,10 +89,10 @@ impl<C: RaftTypeConfig> Pacing<C> {
     pub(super) fn is_needless(&self, request: &AppendEntriesRequest<C>, follower: u64) -> bool {
         let end = self.sent.end;
         let committed = request.leader_commit.index();
-        request.entries.is_empty()
-            && end.last.is_some()
-            && end.last == request.prev_log_id.index()
-            && committed > end.committed
+        let follows_last_request = end.last.is_some() && end.last == request.prev_log_id.index();
+        let is_commit_update = request.entries.is_empty() && committed > end.committed;
+        follows_last_request
+            && is_commit_update
             && committed.is_some_and(|index| self.log.has_announced(follower, index))
     }
 

@@ -18,6 +18,7 @@ pub trait AppendTypes {
 }
 
 const _: () = {
+    // On 0.10.2, this import shadows the fallbacks `AppendError` and `AppendResult` above.
     use openraft::raft::*;
 
     impl<C: RaftTypeConfig> AppendTypes for C {

@@ -16,6 +16,7 @@ pub fn conflict<C: RaftTypeConfig>(
     log_id: LogIdOf<C>,
     hint: Option<Vec<LogIdOf<C>>>,
 ) -> AppendRejection<C> {
+    // On 0.10.2, this import shadows the fallbacks `AppendError` and `ConflictHint` below.
     use openraft::raft::*;
 
     let hint = hint.map(ConflictHint::<C>::new);
@@ -33,6 +34,7 @@ pub fn higher_vote<C: RaftTypeConfig>(vote: VoteOf<C>) -> AppendRejection<C> {
 pub fn split_hint<C: RaftTypeConfig>(
     rejection: AppendRejection<C>,
 ) -> (StreamAppendError<C>, Option<Vec<LogIdOf<C>>>) {
+    // On 0.10.2, this import shadows the fallback `AppendError` below.
     use openraft::raft::*;
 
     match AppendError::<C>::from(rejection) {
@@ -44,6 +46,7 @@ pub fn split_hint<C: RaftTypeConfig>(
     }
 }
 
+/// The fallback for the alpha, which lacks this type.
 enum AppendError<C: RaftTypeConfig> {
     Conflict {
         log_id: LogIdOf<C>,
@@ -52,6 +55,7 @@ enum AppendError<C: RaftTypeConfig> {
     HigherVote(VoteOf<C>),
 }
 
+/// The fallback for the alpha, which lacks this type.
 struct ConflictHint<C: RaftTypeConfig> {
     log_ids: Vec<LogIdOf<C>>,
 }

@@ -23,6 +23,7 @@ pub trait MembershipTypes {
 }
 
 const _: () = {
+    // On 0.10.2, this import shadows the fallbacks `MembershipOf` and `MembershipEditOf` above.
     use openraft::type_config::alias::*;
 
     impl<C: RaftTypeConfig> MembershipTypes for C {
@@ -90,6 +91,7 @@ mod initial {
     }
 
     const _: () = {
+        // On 0.10.2, this import shadows the fallback `MembershipOf` above.
         use openraft::type_config::alias::*;
 
         impl<C: RaftTypeConfig> Initial for C {

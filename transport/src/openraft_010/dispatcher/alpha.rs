@@ -27,10 +27,15 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    // The metrics describe the stored state once the Raft has handled a first request.
-    if !is_alpha::<C>() || raft.with_raft_state(|_| ()).await.is_err() {
+    if !is_alpha::<C>() {
         return;
     }
+    // The metrics describe the stored state once the Raft has handled a first request.
+    let has_stopped = raft.with_raft_state(|_| ()).await.is_err();
+    if has_stopped {
+        return;
+    }
+
     let has_gap = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -75,7 +75,8 @@ where
             })
         }));
 
-        let checked = decoded.scan(false, move |has_refused, request| {
+        let has_refused = false;
+        let checked = decoded.scan(has_refused, move |has_refused, request| {
             // Accepting a frame after one that was refused would leave a gap in the log.
             if *has_refused {
                 return ready(None);

@@ -211,15 +211,17 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Responses<F> {
 
         let mut taken = 0;
         for (index, response) in &self.ready {
-            if !frame.put(*index, response) {
-                if !frame.is_empty() {
-                    break;
-                }
+            let was_added = frame.put(*index, response);
+            if was_added {
+                taken += 1;
+            } else if frame.is_empty() {
                 // The response does not even fit in an empty frame, so a refusal replaces it.
                 let text = format!("the response exceeds {CONTROL_BODY_BYTES_MAX} bytes");
                 frame.put(*index, &Err(Refusal::new(RefusalCode::TooLarge, text)));
+                taken += 1;
+            } else {
+                break;
             }
-            taken += 1;
         }
         self.ready.drain(..taken);
         frame.finish()

@@ -333,6 +333,7 @@ impl SentFrames {
     /// sending that frame, to the callers that are waiting for its heartbeats.
     fn handle_reply(&self, number: u64, reply: Result<Bytes, CallError>) {
         let failure = match reply {
+            // A direct reply has no frame number, so all of its body holds responses.
             Ok(body) => match self.settle(number, &body, &body) {
                 Ok(()) => return,
                 Err(_) => Outcome::Unusable,

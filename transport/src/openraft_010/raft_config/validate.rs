@@ -180,8 +180,8 @@ pub fn judge(config: &Config, round_trip: Duration) -> TimingJudgement {
 
 fn advice(config: &Config, round_trip: Duration) -> Advice {
     let with_margin = round_trip.saturating_add(round_trip / ADVICE_MARGIN_DIVISOR);
-    let heartbeat =
-        millis(with_margin.saturating_mul(HEARTBEAT_ROUND_TRIPS)).max(config.heartbeat_interval);
+    let heartbeat_needed = with_margin.saturating_mul(HEARTBEAT_ROUND_TRIPS);
+    let heartbeat = millis(heartbeat_needed).max(config.heartbeat_interval);
     let election_min = heartbeat
         .saturating_mul(u64::from(ELECTION_HEARTBEATS))
         .max(config.election_timeout_min);

@@ -25,8 +25,9 @@ const FULL: u8 = 0;
 /// term.
 const SHORT: u8 = 1;
 
-/// In the short heartbeat encoding, `prev_log_id` is written as its index plus this offset. The
-/// value 0 stands for `None`.
+/// In the short heartbeat encoding, a log ID that is `None` is written as this value.
+const NO_LOG_ID: u64 = 0;
+/// In the short heartbeat encoding, `prev_log_id` is written as its index plus this offset.
 const PREV_SOME: u64 = 1;
 /// In the short heartbeat encoding, `leader_commit` is written as this value if it equals
 /// `prev_log_id`.
@@ -87,12 +88,12 @@ fn short_form<C: RaftTypeConfig>(
     };
     let prev = match &request.prev_log_id {
         Some(log_id) => index_plus(log_id, PREV_SOME)?,
-        None => 0,
+        None => NO_LOG_ID,
     };
     let commit = match &request.leader_commit {
         Some(_) if request.leader_commit == request.prev_log_id => COMMIT_IS_PREV,
         Some(log_id) => index_plus(log_id, COMMIT_SOME)?,
-        None => 0,
+        None => NO_LOG_ID,
     };
     Some(ShortForm { prev, commit })
 }
@@ -104,8 +105,10 @@ fn vote_of<C: RaftTypeConfig>(
     node: C::NodeId,
 ) -> (VoteOf<C>, CommittedLeaderIdOf<C>) {
     let leader = LeaderIdOf::<C>::new(term, node);
-    let committed = leader.to_committed();
-    (VoteOf::<C>::from_leader_id(leader, true), committed)
+    let committed_leader = leader.to_committed();
+    let is_committed = true;
+    let vote = VoteOf::<C>::from_leader_id(leader, is_committed);
+    (vote, committed_leader)
 }
 
 /// Decodes a heartbeat from node `from` and checks that a correct leader could have sent it.
@@ -142,9 +145,10 @@ fn decode_short<C: RaftTypeConfig>(
     let (vote, leader) = vote_of::<C>(term, from);
 
     let log_id_at = |index| LogIdOf::<C>::new(leader.clone(), index);
+    // The subtraction fails only for `NO_LOG_ID`.
     let prev_log_id = prev.checked_sub(PREV_SOME).map(log_id_at);
     let leader_commit = match commit {
-        0 => None,
+        NO_LOG_ID => None,
         COMMIT_IS_PREV if prev_log_id.is_none() => {
             return Err(WireError::Malformed("commit refers to a missing log ID"));
         }

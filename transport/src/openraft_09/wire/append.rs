@@ -60,7 +60,8 @@ pub(crate) fn encode_append<C: RaftTypeConfig>(
         let index = entry.get_log_id().index;
         let encoded = encode_entry(index, entry, limits, log, &mut body);
         let unsendable = UnsendableEntry::find(index, encoded, limit);
-        if count == 0 {
+        let is_first = count == 0;
+        if is_first {
             if let Some(entry) = unsendable {
                 return Ok(AppendFrame::Unsendable(entry));
             }

@@ -49,13 +49,14 @@ const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 /// overflow the stack.
 pub fn portable_digest<T: Serialize + ?Sized>(value: &T) -> Result<u64, CodecError> {
     value
-        .serialize(Digester::<true>::new(SERIALIZE_DEPTH_MAX))
+        .serialize(PortableDigester::new(SERIALIZE_DEPTH_MAX))
         .map_err(|error| named::with_depth_limit(error.into_codec_error(SERIALIZE_DEPTH_MAX)))
 }
 
 /// Computes a hash of `bytes` that is valid within this process.
 pub(super) fn digest_bytes(bytes: &[u8]) -> u64 {
-    Digester::<false>::new(0).bytes(Kind::Bytes, bytes)
+    let levels_left = 0;
+    LocalDigester::new(levels_left).bytes(Kind::Bytes, bytes)
 }
 
 /// Returns whether the collection `C` is known to have an order that is part of its value. serde
@@ -80,14 +81,14 @@ pub(super) fn digest<T: Serialize + ?Sized>(
     depth_max: usize,
 ) -> Result<u64, CodecError> {
     value
-        .serialize(Digester::<false>::new(depth_max))
+        .serialize(LocalDigester::new(depth_max))
         .map_err(|error| error.into_codec_error(depth_max))
 }
 
 /// Returns whether `value`, which has just been decoded, has the digest `expected`.
 #[inline]
 pub(super) fn has_digest<T: Serialize + ?Sized>(value: &T, expected: u64) -> bool {
-    value.serialize(Digester::<false>::new(usize::MAX)).ok() == Some(expected)
+    value.serialize(LocalDigester::new(usize::MAX)).ok() == Some(expected)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -152,6 +153,11 @@ struct Digester<const PORTABLE: bool> {
     /// The number of levels that may still be nested in the current value.
     levels_left: usize,
 }
+
+/// Computes digests that other processes can compare with theirs.
+type PortableDigester = Digester<true>;
+/// Computes digests that are valid only within this process.
+type LocalDigester = Digester<false>;
 
 impl<const PORTABLE: bool> Digester<PORTABLE> {
     #[inline]
@@ -262,22 +268,28 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
     }
 
     #[inline]
-    const fn parts(self, hash: u64, ordered: bool) -> Parts<PORTABLE> {
+    const fn parts(self, hash: u64, order: Order) -> Parts<PORTABLE> {
         Parts {
             digester: self,
-            ordered,
+            order,
             hash,
             key: 0,
         }
     }
 }
 
+/// Whether the order of the elements affects a digest.
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    Matters,
+    Ignored,
+}
+
 /// The running digest of a sequence, map or struct.
 #[derive(Debug)]
 struct Parts<const PORTABLE: bool> {
     digester: Digester<PORTABLE>,
-    /// Whether the order of the elements affects the digest.
-    ordered: bool,
+    order: Order,
     hash: u64,
     /// The digest of the latest field name or map key, kept until its value arrives.
     key: u64,
@@ -292,10 +304,9 @@ impl<const PORTABLE: bool> Parts<PORTABLE> {
     #[inline]
     fn add_digest(&mut self, part: u64) {
         let part = self.digester.mix(self.key, part);
-        self.hash = if self.ordered {
-            self.digester.mix(self.hash, part)
-        } else {
-            self.hash.wrapping_add(part)
+        self.hash = match self.order {
+            Order::Matters => self.digester.mix(self.hash, part),
+            Order::Ignored => self.hash.wrapping_add(part),
         };
     }
 }
@@ -411,15 +422,19 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
 
     #[inline]
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.leaf(Kind::Sequence, 0), false))
+        Ok(self.parts(self.leaf(Kind::Sequence, 0), Order::Ignored))
     }
 
     fn collect_seq<C: IntoIterator<Item: Serialize>>(self, elements: C) -> Result<u64, Error> {
         if !PORTABLE && matches!(type_name::<C>(), "&[u8]" | "&alloc::vec::Vec<u8>") {
             return self.byte_list(elements.into_iter());
         }
-        let ordered = PORTABLE && is_ordered::<C>();
-        let mut parts = self.parts(self.leaf(Kind::Sequence, 0), ordered);
+        let order = if PORTABLE && is_ordered::<C>() {
+            Order::Matters
+        } else {
+            Order::Ignored
+        };
+        let mut parts = self.parts(self.leaf(Kind::Sequence, 0), order);
         elements
             .into_iter()
             .try_for_each(|element| parts.add(&element))?;
@@ -428,7 +443,7 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
 
     #[inline]
     fn serialize_tuple(self, _: usize) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.leaf(Kind::Tuple, 0), true))
+        Ok(self.parts(self.leaf(Kind::Tuple, 0), Order::Matters))
     }
 
     #[inline]
@@ -437,7 +452,7 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         name: &'static str,
         _: usize,
     ) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.name(name), true))
+        Ok(self.parts(self.name(name), Order::Matters))
     }
 
     #[inline]
@@ -448,17 +463,17 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.variant(name, variant), true))
+        Ok(self.parts(self.variant(name, variant), Order::Matters))
     }
 
     #[inline]
     fn serialize_map(self, _: Option<usize>) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.leaf(Kind::Map, 0), false))
+        Ok(self.parts(self.leaf(Kind::Map, 0), Order::Ignored))
     }
 
     #[inline]
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.name(name), false))
+        Ok(self.parts(self.name(name), Order::Ignored))
     }
 
     #[inline]
@@ -469,7 +484,7 @@ impl<const PORTABLE: bool> ser::Serializer for Digester<PORTABLE> {
         variant: &'static str,
         _: usize,
     ) -> Result<Parts<PORTABLE>, Error> {
-        Ok(self.parts(self.variant(name, variant), false))
+        Ok(self.parts(self.variant(name, variant), Order::Ignored))
     }
 }
 
@@ -510,6 +525,7 @@ macro_rules! named_parts {
                 part: &T,
             ) -> Result<(), Error> {
                 let part = self.digester.nested(part)?;
+                // A portable digest skips empty fields, whose digest is 0.
                 if !PORTABLE || part != 0 {
                     self.key = self.digester.bytes(Kind::Struct, name.as_bytes());
                     self.add_digest(part);

@@ -98,8 +98,11 @@ pub fn encode_stored_entry<T: Serialize + DeserializeOwned>(
 ) -> Result<(), CodecError> {
     let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
     let plain = Encoding::MessagePack;
-    if is_verbatim(value) && encoder.write_as(plain, value, bytes_max, into).is_some() {
-        return Ok(());
+    if is_verbatim(value) {
+        let written = encoder.write_as(plain, value, bytes_max, into);
+        if written.is_some() {
+            return Ok(());
+        }
     }
 
     let original = digest(value, usize::MAX)?;
@@ -156,11 +159,15 @@ impl EntryDecoder {
             return Ok(value);
         }
 
+        let [PLAIN, plain @ ..] = bytes else {
+            return Ok(value);
+        };
+        if is_verbatim(&value) || !named::has_byte_string(plain) {
+            return Ok(value);
+        }
+
         // Decode the entry again as if its byte strings were lists, and compare the results.
-        if let [PLAIN, plain @ ..] = bytes
-            && !is_verbatim(&value)
-            && named::has_byte_string(plain)
-            && let Ok(with_lists) = lists::decode_byte_strings_as_lists::<T>(plain)
+        if let Ok(with_lists) = lists::decode_byte_strings_as_lists::<T>(plain)
             && !has_digest(&with_lists, digest(&value, usize::MAX)?)
         {
             return Err(CodecError::Decode(Box::new(AmbiguousBytes)));

@@ -45,6 +45,7 @@ pub(super) fn check(
     }
 
     let mut losses = BTreeMap::new();
+    // Add the stored fields to the totals, and subtract the kept ones.
     for (bytes, sign) in [(stored, 1_i64), (kept, -1)] {
         fields(bytes, may_ignore, |field| {
             let loss = losses.entry(field.name).or_insert(Loss {
@@ -95,7 +96,8 @@ fn fields<'a>(
         rest: bytes,
         may_ignore,
     };
-    reader.value(0, &mut visit)?;
+    let depth = 0;
+    reader.value(depth, &mut visit)?;
     Ok(())
 }
 

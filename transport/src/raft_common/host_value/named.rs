@@ -164,7 +164,8 @@ pub(super) fn with_depth_limit(error: CodecError) -> CodecError {
 /// input's length.
 pub(super) fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
     let mut rest = bytes;
-    skip_value(&mut rest, 0)?;
+    let depth = 0;
+    skip_value(&mut rest, depth)?;
     match rest.len() {
         0 => Ok(()),
         rest => Err(CodecError::Trailing { rest }),

@@ -114,8 +114,10 @@ impl<'a> Reader<'a> {
     /// Skips the next value, and returns its bytes.
     pub(super) fn skip(&mut self) -> Result<&'a [u8], Error> {
         let before = self.rest;
-        if self.packed.split_off_first().is_none() {
-            skip_value(&mut self.rest, 0).map_err(Error::custom)?;
+        let packed_element = self.packed.split_off_first();
+        if packed_element.is_none() {
+            let depth = 0;
+            skip_value(&mut self.rest, depth).map_err(Error::custom)?;
         }
         Ok(&before[..before.len() - self.rest.len()])
     }
@@ -371,8 +373,11 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        if self.has_value && !self.reader.skip_nil() {
-            return Err(Error::custom("a unit variant has a value"));
+        if self.has_value {
+            let was_nil = self.reader.skip_nil();
+            if !was_nil {
+                return Err(Error::custom("a unit variant has a value"));
+            }
         }
         Ok(())
     }

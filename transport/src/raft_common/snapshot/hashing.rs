@@ -65,7 +65,8 @@ impl HashedPrefix {
         for mark in marks {
             let end = verified.length + distance;
             while hashed.length < end {
-                if hashed.read(source, &mut chunk, end).await? == 0 {
+                let count = hashed.read(source, &mut chunk, end).await?;
+                if count == 0 {
                     return Ok(verified);
                 }
             }

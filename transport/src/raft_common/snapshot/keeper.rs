@@ -119,7 +119,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
     ) -> Result<Option<Offer>, ReceiveError> {
         let this = Arc::clone(self);
         self.run(async move {
-            let mut kept = this.lock_for_request(&claim, !discard).await?;
+            let wants_old_data = !discard;
+            let mut kept = this.lock_for_request(&claim, wants_old_data).await?;
             let offer = if !discard
                 && let Some(partial) = &mut kept.partial
                 && partial.claim.is_same(&claim)
@@ -151,7 +152,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
     ) -> Result<Transfer<C, I>, ReceiveError> {
         let this = Arc::clone(self);
         self.run(async move {
-            let mut kept = this.lock_for_request(&claim, offset > 0).await?;
+            let wants_old_data = offset > 0;
+            let mut kept = this.lock_for_request(&claim, wants_old_data).await?;
             let length = claim.length;
             if offset == 0 {
                 // Discard the old snapshot first, so that space for two is never needed.
@@ -359,7 +361,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         let this = keeper.upgrade()?;
         let mut kept = this.kept.lock().await;
         let now = Instant::now();
-        if this.transfer.receiver_count() > 0 {
+        let is_transferring = this.transfer.receiver_count() > 0;
+        if is_transferring {
             // A slow transfer in progress never expires.
             kept.touched = now;
         }

@@ -110,12 +110,14 @@ impl Part {
         drop(old_marks);
 
         let mut marks = create(&names.marks)?;
-        if !lock(&marks)? {
+        let has_lock = lock(&marks)?;
+        if !has_lock {
             return Ok(None);
         }
         marks.write_all(label)?;
         let bytes = create(&names.bytes)?;
-        Ok(Some((bytes, Self::new(names, marks, false))))
+        let keep_on_drop = false;
+        Ok(Some((bytes, Self::new(names, marks, keep_on_drop))))
     }
 
     /// Opens the partial snapshot that was stored for `group` before a restart, if there is one.
@@ -135,7 +137,10 @@ impl Part {
             .read_exact(&mut label)
             .and_then(|()| read_and_write().open(&names.bytes));
         match data_file {
-            Ok(bytes) => Ok(Some((bytes, Self::new(names, marks, true), label))),
+            Ok(bytes) => {
+                let keep_on_drop = true;
+                Ok(Some((bytes, Self::new(names, marks, keep_on_drop), label)))
+            }
             // The previous process crashed before it stored anything useful.
             Err(error)
                 if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound) =>

@@ -98,7 +98,8 @@ struct Reader<'de> {
 impl<'de> Reader<'de> {
     /// Applies the rules of [`named::check_shape`](super::super::named::check_shape).
     fn check_shape(mut self) -> Result<(), CodecError> {
-        self.skip(0)?;
+        let depth = 0;
+        self.skip(depth)?;
         match self.rest.len() {
             0 => Ok(()),
             rest => Err(CodecError::Trailing { rest }),
@@ -161,7 +162,9 @@ impl<'de> Reader<'de> {
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 return Ok(Token::Str(data));
             }
-            _ if is_packed_list => return Ok(Token::List(data)),
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 if is_packed_list => {
+                return Ok(Token::List(data));
+            }
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => return Ok(Token::Bytes(data)),
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
                 return Ok(Token::Array(elements));
@@ -269,6 +272,7 @@ type Names = &'static [&'static str];
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
+    // `deserialize_bool` reads any scalar, and `deserialize_bytes` reads any value.
     forward! { deserialize_bool:
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_f32()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_f64()
@@ -345,6 +349,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: Names,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        // A variant with contents is a map with one entry.
         if self.next_if(|token| matches!(token, Token::Map(1)))? {
             return visitor.visit_enum(self);
         }
