@@ -123,9 +123,13 @@ pub(crate) fn rank<L: Ord>(sources: &[Source<L>]) -> Vec<usize> {
             Source::Replica(history) | Source::Backup(history) => history.last.as_ref(),
         })
         .collect();
-    ends.iter()
-        .map(|end| ends.iter().filter(|other| *other < end).count())
-        .collect()
+
+    let mut ranks = Vec::with_capacity(ends.len());
+    for end in &ends {
+        let older = ends.iter().filter(|&other| other < end).count();
+        ranks.push(older);
+    }
+    ranks
 }
 
 /// Returns the term in which a group continues after a fork from a copy that has reached `term`.

@@ -39,15 +39,21 @@ pub(crate) enum Way {
     Later,
 }
 
-/// Returns whether `voters` keep a majority after the loss of any zone. `fears_unknown` is whether a
-/// voter without a zone counts towards every zone, rather than towards none.
-fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, fears_unknown: bool) -> bool {
+/// The zones that a voter without a zone counts towards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unzoned {
+    InEveryZone,
+    InNoZone,
+}
+
+/// Returns whether `voters` keep a majority after the loss of any zone.
+fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, unzoned: Unzoned) -> bool {
     let verdict = Table::default().verdict(0, voters.iter().copied());
     voters.iter().all(|&voter| {
         let lost_zone = state.zone(voter);
         verdict.survives(&|node| match state.zone(node) {
             Some(zone) => Some(zone) == lost_zone,
-            None => fears_unknown,
+            None => unzoned == Unzoned::InEveryZone,
         })
     })
 }
@@ -180,9 +186,11 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     };
 
     // A new node reports its zone only after it has joined, so assume the worst for this change.
-    let is_protected =
-        state.spread_settings(group).is_some() && survives_any_zone(state, voters, false);
-    let is_safe = |next: &BTreeSet<u64>| !is_protected || survives_any_zone(state, next, true);
+    let is_protected = state.spread_settings(group).is_some()
+        && survives_any_zone(state, voters, Unzoned::InNoZone);
+    let is_safe = |next: &BTreeSet<u64>| {
+        !is_protected || survives_any_zone(state, next, Unzoned::InEveryZone)
+    };
     if is_safe(&exchanged) {
         return change_to(exchanged);
     }
@@ -213,7 +221,7 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     }
     // A node that has just joined may not have reported its zone yet. If only that makes the change
     // unsafe, the waiting learners still get their votes together with it.
-    if !is_voter && survives_any_zone(state, &with_learners, false) {
+    if !is_voter && survives_any_zone(state, &with_learners, Unzoned::InNoZone) {
         return change_to(with_learners);
     }
     change_to(exchanged)

@@ -40,7 +40,8 @@ async fn scan(
     let mut heads = Vec::new();
     let mut ids = BTreeSet::new();
     while let Some(head) = reader.next_group().await? {
-        if heads.len() == header.groups || !ids.insert(head.group.id) {
+        let is_new = ids.insert(head.group.id);
+        if heads.len() == header.groups || !is_new {
             return Err(reader.damaged(format!("group {} is unexpected", head.group.name)));
         }
         let mut progress = BackupProgress {
@@ -182,6 +183,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// Skips the rest of the current group and returns the next group. Returns `None` at the end of
     /// the backup.
     pub(crate) async fn next_group(&mut self) -> Result<Option<GroupHead>, BackupError> {
+        // Skip the rest of the current group.
         while self.next_entry().await?.is_some() {}
 
         let frame = self.read_frame().await?;

@@ -134,7 +134,8 @@ impl<'a> Writer<'a> {
             }
         };
 
-        let mut start = [kind; 5];
+        let mut start = [0; 5];
+        start[0] = kind;
         start[1..].copy_from_slice(&length.to_le_bytes());
         let sum = checksum(&self.checksum, start, payload);
         self.checksum = sum;

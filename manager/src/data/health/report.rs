@@ -262,11 +262,14 @@ impl Reason {
                 waited,
             });
         let low = match disk.level() {
-            Some(level) if disk.lacks_bytes() => Some(Self::LowDiskSpace {
-                path: disk.path().to_owned(),
-                free: level.free,
-                needed: level.needed(true),
-            }),
+            Some(level) if disk.lacks_bytes() => {
+                let is_low = true;
+                Some(Self::LowDiskSpace {
+                    path: disk.path().to_owned(),
+                    free: level.free,
+                    needed: level.needed(is_low),
+                })
+            }
             _ => None,
         };
         stalled.into_iter().chain(low)

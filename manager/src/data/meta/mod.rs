@@ -63,12 +63,7 @@ impl Meta {
         self.state.send_if_modified(|state| {
             // Every group causes one such command, so copying the state for each of them would make
             // bootstrap quadratic. The command is never refused for a group that the state lists.
-            if let MetaCommand::GroupFounded { group, id } = command
-                && let Some(record) = state.groups.get(group)
-                && record.id == *id
-                && !record.founded
-                && state.uid != 0
-            {
+            if completes_bootstrap(state, command) {
                 return Arc::make_mut(state).apply(command).is_ok();
             }
 
@@ -101,4 +96,16 @@ impl Meta {
     pub fn changes(&self) -> watch::Receiver<Arc<MetaState>> {
         self.state.subscribe()
     }
+}
+
+/// Returns whether `command` reports the bootstrap of a group that `state` lists as not bootstrapped.
+fn completes_bootstrap(state: &MetaState, command: &MetaCommand) -> bool {
+    let MetaCommand::GroupFounded { group, id } = command else {
+        return false;
+    };
+    let Some(record) = state.groups.get(group) else {
+        return false;
+    };
+    let is_cluster_bootstrapped = state.uid != 0;
+    is_cluster_bootstrapped && record.id == *id && !record.founded
 }

@@ -219,6 +219,7 @@ impl MetaState {
             }
             // A new cluster also records its factors first.
             MetaCommand::Replication(command) => self.apply_replication(command),
+            // All other commands need a cluster that is bootstrapped, and so has an ID.
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
             MetaCommand::Seat { node } => {
                 self.joining_or_member_mut(*node)?.seated = true;
@@ -547,7 +548,8 @@ impl MetaState {
             .values()
             .map(|group| group.id)
             .chain(self.retired.iter().copied());
-        let next = used.clone().max().unwrap_or(0).saturating_add(1);
+        let highest = used.clone().max().unwrap_or(0);
+        let next = highest.saturating_add(1);
         if next < NUMBERS_END {
             return next;
         }

@@ -42,13 +42,20 @@ impl Markers {
     /// Splits `retired` into the group IDs and the markers that follow them.
     fn split(mut retired: &[u64]) -> (&[u64], Self) {
         // The markers are removed from the end, so the last one comes first.
+        let has_operations = strip_marker(&mut retired, HAS_OPERATIONS);
+        let has_protocol = strip_marker(&mut retired, HAS_PROTOCOL);
+        let has_replication = strip_marker(&mut retired, HAS_REPLICATION);
+        let is_restored = strip_marker(&mut retired, IS_RESTORED);
+        let has_release = strip_marker(&mut retired, HAS_RELEASE);
+        let has_zones = strip_marker(&mut retired, HAS_ZONES);
+
         let markers = Self {
-            has_operations: strip_marker(&mut retired, HAS_OPERATIONS),
-            has_protocol: strip_marker(&mut retired, HAS_PROTOCOL),
-            has_replication: strip_marker(&mut retired, HAS_REPLICATION),
-            is_restored: strip_marker(&mut retired, IS_RESTORED),
-            has_release: strip_marker(&mut retired, HAS_RELEASE),
-            has_zones: strip_marker(&mut retired, HAS_ZONES),
+            has_zones,
+            has_release,
+            is_restored,
+            has_replication,
+            has_protocol,
+            has_operations,
         };
         (retired, markers)
     }

@@ -89,7 +89,8 @@ impl Directory {
                 .is_some_and(|cluster| cluster.is_removed())
         };
         let guide = Members::new(members, hosted, removed, self.timed_out.clone());
-        GroupClient::new(origin, Arc::new(guide), false)
+        let is_hosted = false;
+        GroupClient::new(origin, Arc::new(guide), is_hosted)
     }
 
     /// Returns a client for the named group. The client finds the leader through the local replica

@@ -140,7 +140,9 @@ impl<'a> Leaders<'a> {
                         lag,
                     })
                 });
-            let successor = plan::successor(candidates, 0)
+            // A salt only spreads the successors of several groups.
+            let no_salt = 0;
+            let successor = plan::successor(candidates, no_salt)
                 .ok_or_else(|| self.no_successor(group, &progress))?;
             client.transfer(successor, deadline).await
         })

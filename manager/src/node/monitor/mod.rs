@@ -627,12 +627,14 @@ impl State {
             add_trouble(id, Trouble::Full);
         }
 
+        // The room is measured from the level at which a disk that is low accepts writes again.
+        let is_low = true;
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let room = self
             .disks
             .iter()
             .filter_map(DiskWatch::level)
-            .map(|level| signed(level.free) - signed(level.needed(true)))
+            .map(|level| signed(level.free) - signed(level.needed(is_low)))
             .min();
         Condition {
             is_out,

@@ -13,7 +13,11 @@ use crate::observation::peers::Trouble;
 /// `reaches_majority` is whether a majority of the voters has responded to recent health probes.
 pub(super) fn quorum_age(sample: &GroupSample, reaches_majority: bool) -> Option<Duration> {
     // Only a leader has followers.
-    sample.followers.as_ref()?;
+    let is_leader = sample.followers.is_some();
+    if !is_leader {
+        return None;
+    }
+
     let acknowledged = sample.status.since_quorum?;
     // Without heartbeats, an idle group is not acknowledged again.
     let is_quiet = !sample.config.enable_heartbeat && reaches_majority;

@@ -88,7 +88,9 @@ fn record_process(
     let limit = state.shortages.memory_limit.or(limit);
     let memory = used.zip(limit).map(|(used, limit)| {
         // A snapshot takes two more copies of a state, which cannot be larger than the process.
-        let needed = used.saturating_add(for_snapshots.min(used.saturating_mul(2)));
+        let copies_max = used.saturating_mul(2);
+        let copies = for_snapshots.min(copies_max);
+        let needed = used.saturating_add(copies);
         Usage::new(needed, limit)
     });
     state.shortages.update(Resource::Memory, memory);

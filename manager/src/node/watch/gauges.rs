@@ -244,6 +244,14 @@ impl LinkGauges {
         self.timing_unsafe.set(u8::from(is_timing_unsafe));
     }
 
+    /// Resets the gauges of a peer that is no longer known.
+    pub(crate) fn clear(&mut self) {
+        let is_up = false;
+        let is_timing_unsafe = false;
+        self.set(is_up, None, is_timing_unsafe);
+        self.set_path(None);
+    }
+
     /// Updates the metrics of the network path. `link` is `None` if there is no link to the peer.
     pub(crate) fn set_path(&mut self, link: Option<&LinkStatus>) {
         let window = link.and_then(|link| link.congestion_window);

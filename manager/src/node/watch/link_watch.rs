@@ -75,8 +75,7 @@ impl LinkWatch {
         self.peers.retain(|peer, track| {
             let known = links.iter().any(|link| link.peer.get() == *peer);
             if !known {
-                track.gauges.set(false, None, false);
-                track.gauges.set_path(None);
+                track.gauges.clear();
             }
             known
         });

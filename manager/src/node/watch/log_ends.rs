@@ -26,6 +26,7 @@ impl LogEnds {
             return;
         }
         if self.ends.len() == ENDS_MAX {
+            // Make room by dropping every second sample of the older half.
             let mut position = 0;
             self.ends.retain(|_| {
                 position += 1;

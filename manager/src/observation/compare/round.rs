@@ -342,8 +342,9 @@ pub(crate) async fn request(
     }
 
     // Every group is compared eventually, which must not give each one a time series.
+    let is_measured: fn(&[u8]) -> bool = |_| false;
     let (_, comparison) = group
-        .request(method::COMPARE, &(), deadline, |_| false)
+        .request(method::COMPARE, &(), deadline, is_measured)
         .await?;
     Ok(comparison)
 }

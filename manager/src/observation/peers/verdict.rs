@@ -107,14 +107,19 @@ impl Table {
 impl GroupVerdict {
     /// Returns the voters that reach a majority. Only the voters that `counts` accepts take part.
     fn electable(&self, counts: impl Fn(&Voter) -> bool + Copy) -> impl Iterator<Item = &Voter> {
-        let counted = self.voters.iter().filter(move |voter| counts(voter));
-        counted.clone().filter(move |leader| {
-            let reached = counted
-                .clone()
-                .filter(|voter| !leader.unlinked.contains(&voter.node))
-                .count();
-            reached * 2 > self.voters.len()
-        })
+        self.voters
+            .iter()
+            .filter(move |voter| counts(voter) && self.reaches_majority(voter, counts))
+    }
+
+    /// Returns whether `leader` reaches a majority. Only the voters that `counts` accepts take part.
+    fn reaches_majority(&self, leader: &Voter, counts: impl Fn(&Voter) -> bool) -> bool {
+        let reached = self
+            .voters
+            .iter()
+            .filter(|voter| counts(voter) && !leader.unlinked.contains(&voter.node))
+            .count();
+        reached * 2 > self.voters.len()
     }
 
     /// Returns whether the voters that `counts` accepts could elect one of them.
@@ -183,9 +188,11 @@ impl GroupVerdict {
     /// Returns a test for the voters that count towards a majority after another voter has failed.
     fn dependable(&self) -> impl Fn(&Voter) -> bool + Copy {
         let has_room = |voter: &Voter| voter.state < VoterState::Down && !voter.is_low_on_space;
-        let needs_room =
-            self.voters.iter().any(|voter| voter.is_low_on_space) && self.can_elect(has_room);
-        move |voter| voter.state == VoterState::Working && !(needs_room && voter.is_low_on_space)
+        let is_any_low = self.voters.iter().any(|voter| voter.is_low_on_space);
+        let refuses_data = is_any_low && !self.can_elect(has_room);
+
+        // A lack of space does not matter in a group that refuses new data anyway.
+        move |voter| voter.state == VoterState::Working && (refuses_data || !voter.is_low_on_space)
     }
 
     /// Returns the nodes that the group could not [survive](Self::survives) losing.
@@ -197,16 +204,24 @@ impl GroupVerdict {
             .filter(|&node| !self.survives(&|lost| lost == node))
     }
 
+    /// Returns whether two of the voters that `counts` accepts cannot reach each other.
+    fn has_broken_link(&self, counts: impl Fn(&Voter) -> bool) -> bool {
+        for one in &self.voters {
+            for other in &self.voters {
+                if counts(one) && counts(other) && one.unlinked.contains(&other.node) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
     /// Returns the number of nodes that may fail, whichever they are. If some working voters cannot
     /// reach each other, the result is at most 1.
     pub fn spare(&self) -> usize {
         let is_dependable = self.dependable();
-        let dependable = self.voters.iter().filter(|voter| is_dependable(voter));
-        let has_broken_link = dependable
-            .clone()
-            .flat_map(|voter| &voter.unlinked)
-            .any(|&node| dependable.clone().any(|voter| voter.node == node));
-        if !has_broken_link {
+        if !self.has_broken_link(is_dependable) {
+            let dependable = self.voters.iter().filter(|voter| is_dependable(voter));
             let majority = self.voters.len() / 2 + 1;
             return dependable.count().saturating_sub(majority);
         }

@@ -103,7 +103,9 @@ enum Pause {
 /// Multiplies `first` by `factor` for each but the first of `count` failures, up to
 /// [`ELECTION_PAUSE_MAX`].
 fn back_off(first: Duration, factor: u32, count: u32) -> Duration {
-    let grown = first.saturating_mul(factor.saturating_pow(count.saturating_sub(1)));
+    let repeats = count.saturating_sub(1);
+    let growth = factor.saturating_pow(repeats);
+    let grown = first.saturating_mul(growth);
     grown.min(ELECTION_PAUSE_MAX).max(first)
 }
 

@@ -45,7 +45,7 @@ impl Signals {
     pub(crate) fn record_request(&self) {
         self.stamp(&self.requested);
         self.disturb();
-        if self.wakes_on_request.load(SeqCst) && self.wakes_on_request.swap(false, SeqCst) {
+        if take_flag(&self.wakes_on_request) {
             self.wake();
         }
     }
@@ -58,7 +58,7 @@ impl Signals {
 
     /// Completes the futures that [`Self::disturbed`] has returned.
     pub(crate) fn disturb(&self) {
-        if self.is_observed.load(SeqCst) && self.is_observed.swap(false, SeqCst) {
+        if take_flag(&self.is_observed) {
             self.disturbance.notify_waiters();
         }
     }
@@ -121,4 +121,9 @@ impl Signals {
         let millis = time.load(SeqCst).checked_sub(1)?;
         Some(self.opened + Duration::from_millis(millis))
     }
+}
+
+/// Clears `flag`, and returns whether it was set. A flag that is already clear is only read.
+fn take_flag(flag: &AtomicBool) -> bool {
+    flag.load(SeqCst) && flag.swap(false, SeqCst)
 }

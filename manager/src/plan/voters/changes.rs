@@ -7,6 +7,15 @@ use super::model::{Change, Group, Kind, Load, Model, Node, Penalty};
 use crate::observation::compare::Doubt;
 use crate::observation::peers::Disk;
 
+/// The loads that the moves of a family's replicas even out.
+#[derive(Clone, Copy)]
+pub(super) enum Balance {
+    /// Only the numbers of replicas of that family.
+    WithinFamily,
+    /// Also the totals of all families.
+    AcrossFamilies,
+}
+
 impl Model<'_> {
     /// Returns the next change that replaces a departing voter, or adds a missing one.
     pub(super) fn replenish(&self, group: usize) -> Option<Change> {
@@ -152,7 +161,10 @@ impl Model<'_> {
     fn relieve(&self, group: usize) -> Option<Change> {
         let group = &self.groups[group];
         // Only the replicas of a family that is evened out are moved for space.
-        group.family?;
+        let is_evened = group.family.is_some();
+        if !is_evened {
+            return None;
+        }
 
         let is_low = |node: &Node<'_>| {
             self.table.disk(node.id) == Disk::Low && node.room.is_some_and(|room| room < 0)
@@ -203,9 +215,8 @@ impl Model<'_> {
         }
     }
 
-    /// Moves replicas of `family` to emptier nodes, until there are `limit` moves. With
-    /// `evens_totals`, this includes moves that only even out the totals of all families.
-    pub(super) fn even_out(&mut self, family: usize, evens_totals: bool, limit: usize) {
+    /// Moves replicas of `family` to emptier nodes, until there are `limit` moves.
+    pub(super) fn even_out(&mut self, family: usize, balance: Balance, limit: usize) {
         let count = self.nodes.len();
         let is_usable = |node: &Node<'_>| {
             node.is_eligible && self.table.is_up(node.id) && !self.table.is_stopping(node.id)
@@ -223,7 +234,7 @@ impl Model<'_> {
             for &from in nodes.iter().rev() {
                 let from_load = self.load(Some(family), from);
                 for &to in &nodes {
-                    if !improves_balance(from_load, self.load(Some(family), to), evens_totals) {
+                    if !improves_balance(from_load, self.load(Some(family), to), balance) {
                         break;
                     }
                     if blocked[from][to] {
@@ -260,9 +271,12 @@ impl Model<'_> {
 }
 
 /// Returns whether moving one replica between nodes with these loads makes the loads more even.
-fn improves_balance(from: Load, to: Load, evens_totals: bool) -> bool {
+fn improves_balance(from: Load, to: Load, balance: Balance) -> bool {
     if to.in_family + 1 < from.in_family {
         return true;
     }
-    evens_totals && to.in_family < from.in_family && to.total + 1 < from.total
+    match balance {
+        Balance::WithinFamily => false,
+        Balance::AcrossFamilies => to.in_family < from.in_family && to.total + 1 < from.total,
+    }
 }

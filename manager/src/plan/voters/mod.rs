@@ -27,6 +27,7 @@ mod zone_tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use self::changes::Balance;
 pub(crate) use self::commands::assignments;
 use self::model::{Kind, Model};
 pub(crate) use self::new_groups::place;
@@ -35,6 +36,9 @@ use crate::data::meta::{MetaState, NodeStanding};
 use crate::observation::compare::Doubt;
 use crate::observation::peers::Table;
 use crate::plan::rank::Rank;
+
+/// The position of the only group in a model that [`model_of`] returns.
+const ONLY_GROUP: usize = 0;
 
 /// The inputs of the planner.
 #[derive(Clone, Copy)]
@@ -87,9 +91,9 @@ pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
         model.release_standby(group);
     }
     let limit = model.planned.len().saturating_add(limit);
-    for evens_totals in [false, true] {
-        for family in 0..model.held.len() {
-            model.even_out(family, evens_totals, limit);
+    for balance in [Balance::WithinFamily, Balance::AcrossFamilies] {
+        for family in 0..model.family_count() {
+            model.even_out(family, balance, limit);
         }
     }
     model.planned
@@ -102,7 +106,7 @@ pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
     let Some(model) = model_of(inputs, group) else {
         return false;
     };
-    let group = &model.groups[0];
+    let group = &model.groups[ONLY_GROUP];
     model.retained_voters(group).count() > group.count || will_grow(&model)
 }
 
@@ -113,10 +117,10 @@ pub(super) fn remaining_voters(inputs: Inputs<'_>, group: &GroupName) -> Option<
     if will_grow(&model) {
         return None;
     }
-    while let Some(change) = model.trim(0) {
-        model.apply(0, change);
+    while let Some(change) = model.trim(ONLY_GROUP) {
+        model.apply(ONLY_GROUP, change);
     }
-    let remaining = model.retained_voters(&model.groups[0]);
+    let remaining = model.retained_voters(&model.groups[ONLY_GROUP]);
     Some(remaining.map(|voter| model.nodes[voter].id).collect())
 }
 
@@ -134,7 +138,9 @@ fn model_of<'a>(inputs: Inputs<'a>, group: &GroupName) -> Option<Model<'a>> {
 
 /// Returns whether the planner will give the only group of `model` a new voter.
 fn will_grow(model: &Model<'_>) -> bool {
-    model.replenish(0).is_some_and(|change| change.to.is_some())
+    model
+        .replenish(ONLY_GROUP)
+        .is_some_and(|change| change.to.is_some())
 }
 
 /// Returns whether a group whose voters have these `ranks` is only repaired, until an operator has

@@ -256,7 +256,7 @@ impl<'a> Model<'a> {
             if Some(voter) != leaving
                 && let Some(node) = self.position(voter)
             {
-                self.set_voter(index, node, true);
+                self.add_voter(index, node);
             }
         }
         if let Some(moving) = moving {
@@ -294,30 +294,35 @@ impl<'a> Model<'a> {
         (1..=most).rfind(survives).unwrap_or(group.count)
     }
 
-    fn set_voter(&mut self, index: usize, node: usize, votes: bool) {
+    /// Makes `node` a voter of the group at `index`, and updates the node's load.
+    fn add_voter(&mut self, index: usize, node: usize) {
         let group = &mut self.groups[index];
         group.voters.retain(|&voter| voter != node);
-        if votes {
-            group.voters.push(node);
-        }
-
+        group.voters.push(node);
         if let Some(family) = group.family {
-            let held = &mut self.held[family][node];
-            if votes {
-                held.insert(index);
-            } else {
-                held.remove(&index);
-            }
+            self.held[family][node].insert(index);
         }
+        if !group.is_meta {
+            self.nodes[node].total += 1;
+        }
+    }
 
+    /// Removes `node` from the voters of the group at `index`, and updates the node's load.
+    fn remove_voter(&mut self, index: usize, node: usize) {
+        let group = &mut self.groups[index];
+        group.voters.retain(|&voter| voter != node);
+        if let Some(family) = group.family {
+            self.held[family][node].remove(&index);
+        }
         if !group.is_meta {
             let total = &mut self.nodes[node].total;
-            if votes {
-                *total += 1;
-            } else {
-                *total = total.saturating_sub(1);
-            }
+            *total = total.saturating_sub(1);
         }
+    }
+
+    /// Returns the number of families that are evened out.
+    pub(super) fn family_count(&self) -> usize {
+        self.held.len()
     }
 
     /// Accounts for the disk space that `change` releases and needs.
@@ -353,10 +358,10 @@ impl<'a> Model<'a> {
         );
 
         if let Some(from) = change.from {
-            self.set_voter(group, from, false);
+            self.remove_voter(group, from);
         }
         if let Some(to) = change.to {
-            self.set_voter(group, to, true);
+            self.add_voter(group, to);
         }
         self.move_data(group, change);
         self.groups[group].has_changed = true;
@@ -452,14 +457,13 @@ impl<'a> Model<'a> {
             .filter(|voter| !group.loses(voter))
             .filter_map(|voter| voter.zone);
 
+        // Count each pair of voters that share a zone once.
         let mut shared_zones = 0;
         for (position, zone) in zones.clone().enumerate() {
-            shared_zones += zones
-                .clone()
-                .take(position)
-                .filter(|&earlier| earlier == zone)
-                .count();
+            let earlier_zones = zones.clone().take(position);
+            shared_zones += earlier_zones.filter(|&earlier| earlier == zone).count();
         }
+
         let missed_leader_zones = preferred
             .iter()
             .take_while(|&wanted| zones.clone().all(|zone| zone != wanted))

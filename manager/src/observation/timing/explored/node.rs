@@ -96,14 +96,13 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(me: usize, flaw: Option<Flaw>, now: Instant, edition: u64) -> Self {
-        let (term, committed, node) = (0, false, 0);
         Self {
             me,
             flaw,
             vote: Vote {
-                term,
-                committed,
-                node,
+                term: 0,
+                committed: false,
+                node: 0,
             },
             log: Log::new(),
             commit: 0,
@@ -185,7 +184,9 @@ impl Node {
                 if !self.log.starts_with(&log) {
                     self.log = log;
                 }
-                (self.vote, self.commit, self.heard) = (vote, self.commit.max(commit), now);
+                self.vote = vote;
+                self.commit = self.commit.max(commit);
+                self.heard = now;
                 outbox.push((from, Body::Acknowledged { vote, length, sent }));
             }
             Body::Acknowledged { vote, length, sent } if vote == self.vote => {
@@ -208,7 +209,8 @@ impl Node {
                 };
                 self.log.push(vote.term);
                 for peer in &mut self.peers {
-                    (peer.matched, peer.acknowledged) = (0, None);
+                    peer.matched = 0;
+                    peer.acknowledged = None;
                 }
                 outbox = self.appends(now);
             }
@@ -236,11 +238,10 @@ impl Node {
         if has_leader || (log.last(), log.len()) < (self.log.last(), self.log.len()) {
             return None;
         }
-        let (committed, node) = (false, from);
         self.vote = Vote {
             term,
-            committed,
-            node,
+            committed: false,
+            node: from,
         };
         Some((from, Body::Granted(self.vote)))
     }
@@ -253,7 +254,8 @@ impl Node {
 
     /// Decides again if the vote has changed, or if anything happened on a sleeping leader.
     fn decide_if_needed(&mut self, now: Instant) -> Outbox {
-        if self.decided != Some(self.vote) || self.leads() && self.timer.is_none() {
+        let is_sleeping_leader = self.leads() && self.timer.is_none();
+        if self.decided != Some(self.vote) || is_sleeping_leader {
             self.decide(now)
         } else {
             Outbox::new()
@@ -284,7 +286,11 @@ impl Node {
             since_acked: self.peers[node].acknowledged.map(|at| now - at),
             caught_up: self.peers[node].matched == self.log.len(),
         });
-        let commit = self.commit * usize::from(self.flaw != Some(Flaw::IgnoresCommits));
+        let commit = if self.flaw == Some(Flaw::IgnoresCommits) {
+            0
+        } else {
+            self.commit
+        };
         let group = Replication {
             activity: (self.log.len(), commit, self.peer_changed),
             all_applied: self.commit == self.log.len(),
@@ -301,8 +307,10 @@ impl Node {
         if was_asleep && self.peer_changed != Some(now) {
             leading.wake_for_request(now, now);
         }
-        let (plan, vote) = (leading.step(now, &group), self.hashed_vote());
-        (self.timer, self.following) = (plan.next, Following::default());
+        let plan = leading.step(now, &group);
+        let vote = self.hashed_vote();
+        self.timer = plan.next;
+        self.following = Following::default();
         let role = if plan.serves {
             Role::Leader { vote }
         } else {
@@ -334,7 +342,8 @@ impl Node {
             Campaign::Start(at) => (Some(at), true),
         };
         self.timer = timer;
-        let (term, log) = (self.vote.term + 1, self.log.clone());
+        let term = self.vote.term + 1;
+        let log = self.log.clone();
         let requests = campaigns.then(|| self.broadcast(&Body::Campaign { term, log }));
         let vote = self.hashed_vote();
         (Role::Member { vote }, requests.unwrap_or_default())
@@ -370,11 +379,10 @@ impl Node {
     }
 
     fn appends(&self, sent: Instant) -> Outbox {
-        let (vote, log, commit) = (self.vote, self.log.clone(), self.commit);
         self.broadcast(&Body::Append {
-            vote,
-            log,
-            commit,
+            vote: self.vote,
+            log: self.log.clone(),
+            commit: self.commit,
             sent,
         })
     }

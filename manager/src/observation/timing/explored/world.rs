@@ -54,7 +54,9 @@ impl World {
             in_flight: VecDeque::new(),
             delayed: Vec::new(),
         };
-        (0..NODES).for_each(|node| world.run(node, Node::decide));
+        for node in 0..NODES {
+            world.run(node, Node::decide);
+        }
         while let Some(step) = world.next_step() {
             world.take(step);
         }
@@ -160,7 +162,8 @@ impl World {
             Step::Restart(node) => {
                 // The new connection ends the old one, and everything that was in flight on it.
                 self.discard(|(from, ..)| *from == node);
-                (self.crashed, self.starts) = (None, self.starts + 1);
+                self.crashed = None;
+                self.starts += 1;
                 self.nodes[node] = self.nodes[node].restarted(self.now, self.starts);
                 self.run(node, Node::decide);
             }
