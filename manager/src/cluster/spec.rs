@@ -167,7 +167,9 @@ impl ClusterSpec {
             return Ok(());
         }
         self.groups.iter().try_for_each(check_group_id)?;
-        MetaState::default().check(&self.bootstrap_command(1, meta, Some(id.get())))
+        let placeholder_uid = 1;
+        let command = self.bootstrap_command(placeholder_uid, meta, Some(id.get()));
+        MetaState::default().check(&command)
     }
 
     /// Builds the bootstrap command from this configuration. This node becomes a member

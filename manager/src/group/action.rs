@@ -120,7 +120,8 @@ async fn elect<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
 
     // Allow as much time as an election may take.
     let deadline = Instant::now() + raft.silence();
-    raft.trigger().elect(true).await?;
+    let pre_vote = true;
+    raft.trigger().elect(pre_vote).await?;
     let elected = raft.wait_until(|metrics| metrics.state == ServerState::Leader);
     if let Ok(metrics) = timeout_at(deadline, elected).await {
         let term = metrics?.current_term.to_string();

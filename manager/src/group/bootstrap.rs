@@ -88,7 +88,8 @@ pub(super) async fn elect_first<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
         if timeout_at(next, has_leader).await.is_ok() {
             return;
         }
-        if raft.trigger().elect(true).await.is_err() {
+        let pre_vote = true;
+        if raft.trigger().elect(pre_vote).await.is_err() {
             return;
         }
     }

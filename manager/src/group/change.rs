@@ -97,7 +97,9 @@ where
             GroupStep::Settle => ChangeMembers::AddVoterIds(BTreeSet::new()),
             _ => ChangeMembers::ReplaceAllVoters(ids),
         };
-        self.write(members, true, &state.metrics).await?;
+        let keeps_as_learners = true;
+        self.write(members, keeps_as_learners, &state.metrics)
+            .await?;
         Ok(step)
     }
 

@@ -105,7 +105,8 @@ impl HistoryCheck {
             if log.get_log_state().await?.last_log_id.is_some() {
                 origin.mark_contradicted();
             } else {
-                contradictions.set(origin.id, false).await;
+                let is_contradicted = false;
+                contradictions.set(origin.id, is_contradicted).await;
             }
         }
         Ok(Self {
@@ -138,7 +139,8 @@ impl HistoryCheck {
             return Ok(());
         }
 
-        if !self.is_confirming.swap(true, Ordering::AcqRel) {
+        let was_confirming = self.is_confirming.swap(true, Ordering::AcqRel);
+        if !was_confirming {
             self.confirm(raft, vote.clone());
         }
         Err(refusal())
@@ -159,7 +161,8 @@ impl HistoryCheck {
             let own = raft.with_raft_state(|state| state.vote_ref().clone()).await;
             if own.is_ok_and(|own| !is_outdated::<C>(&vote, &own)) {
                 origin.mark_contradicted();
-                contradictions.set(origin.id, true).await;
+                let is_contradicted = true;
+                contradictions.set(origin.id, is_contradicted).await;
                 stop(raft, origin).await;
             }
             is_confirming.store(false, Ordering::Release);

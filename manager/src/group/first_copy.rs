@@ -61,10 +61,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
         // The node holds the snapshot and the state at the same time, which a replay avoids. Its
         // reserve is assumed to equal this node's.
-        let reserve = sizes.disk().level().map_or(0, |level| level.needed(true));
+        let is_low = true;
+        let reserve = sizes.disk().level().map_or(0, |level| level.needed(is_low));
         let needed = state_bytes.saturating_mul(2).saturating_add(reserve);
         let free_bytes = self.free_bytes_of(node, halfway_to(deadline)).await;
         if free_bytes.is_some_and(|free_bytes| free_bytes >= needed) {
+            // Without the first entry, the log cannot be replayed, so the node gets a copy.
             // If the Raft has stopped, the change that follows reports that.
             drop(self.trigger().purge_log(0).await);
         }

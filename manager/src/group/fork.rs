@@ -99,7 +99,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             .with_raft_state(|state| state.vote_ref().clone())
             .await?;
         let last_log_id = self.data_metrics().borrow_watched().last_log.clone();
-        let vote = VoteOf::<C>::from_leader_id(LeaderIdOf::<C>::new(term, candidate), false);
+        let leader = LeaderIdOf::<C>::new(term, candidate);
+        let is_committed = false;
+        let vote = VoteOf::<C>::from_leader_id(leader, is_committed);
         let request = transfer_vote_request(VoteRequest::new(vote, last_log_id), followed);
         Ok(self.vote(request).await?.vote_granted)
     }

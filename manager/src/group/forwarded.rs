@@ -200,7 +200,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
             return Ok(command);
         }
-        let checked = Checked::new(handle, command, false)
+        let will_be_sent = false;
+        let checked = Checked::new(handle, command, will_be_sent)
             .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))?;
         Ok(checked.command)
     }

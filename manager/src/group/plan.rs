@@ -114,7 +114,8 @@ impl View {
                     lag: self.lag_of(node)?,
                 })
             });
-        let node = successor(candidates, 0)
+        let salt = 0;
+        let node = successor(candidates, salt)
             // Name a lagging voter in the error rather than an unresponsive one.
             .or_else(|| others.min_by_key(|&node| self.lag_of(node).unwrap_or(u64::MAX)))
             .ok_or(GroupRefusal::LastVoter { node: self.me })?;

@@ -201,7 +201,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
             return purgeable(first, snapshot_end, needed);
         }
 
-        let room = level.map(|level| level.free.saturating_sub(level.needed(true)));
+        // Leave the larger reserve, which a disk needs once it is low.
+        let is_low = true;
+        let room = level.map(|level| level.free.saturating_sub(level.needed(is_low)));
         let state_bytes = copies.map_or(0, Copies::state_bytes);
         let retained_bytes = share.update(state_bytes, config.log_retention_bytes, room);
         let wanted_for_replay = keep_within(first, retained_bytes);

@@ -71,7 +71,8 @@ fn linearizer_option(config: &Config, policy: ReadPolicy, wait: Duration) -> Lin
         ReadPolicy::LeaseRead => {
             let lease = config.election_timeout_max;
             let age_max = lease.saturating_sub(config.heartbeat_interval);
-            LinearizerOption::new(Some(Duration::from_millis(age_max)), false)
+            let heartbeat_if_stale = false;
+            LinearizerOption::new(Some(Duration::from_millis(age_max)), heartbeat_if_stale)
                 .with_wait_timeout(Duration::ZERO)
         }
     }

@@ -169,8 +169,9 @@ where
             Some(entry) => Some(entry.log_id()),
             None => last.clone(),
         };
+        let is_committed = true;
         let request = AppendEntriesRequest {
-            vote: VoteOf::<C>::from_leader_id(leader.clone(), true),
+            vote: VoteOf::<C>::from_leader_id(leader.clone(), is_committed),
             prev_log_id: last.clone(),
             entries,
             leader_commit: end.clone(),
@@ -278,7 +279,8 @@ where
         }
 
         let end = snapshot.meta.last_log_id.clone();
-        let vote = VoteOf::<C>::from_leader_id(leader.clone(), true);
+        let is_committed = true;
+        let vote = VoteOf::<C>::from_leader_id(leader.clone(), is_committed);
         raft.install_full_snapshot(vote, snapshot).await?;
 
         if replaces_wrong_state {
@@ -358,6 +360,7 @@ where
     fn lead(&self) -> BoxFuture<'_, Outcome> {
         self.raft.restrictions.lift();
         self.raft.resume_elections();
-        async { Ok(self.raft.trigger().elect(false).await?) }.boxed()
+        let pre_vote = false;
+        async move { Ok(self.raft.trigger().elect(pre_vote).await?) }.boxed()
     }
 }

@@ -216,7 +216,8 @@ impl StoppedNode {
             }
 
             let mut heads = self.heads().await?;
-            self.check_damage(|_| false)?;
+            let is_replaced = |_| false;
+            self.check_damage(is_replaced)?;
             // The meta group comes first.
             heads.sort_by_key(|head| head.group.id != self.meta_id);
             let header = self.header(cluster, heads.len());

@@ -125,11 +125,11 @@ impl Recovery {
         let earlier = Journal::repeatable(&node.directory)?;
         let is_repeated = earlier.is_some();
         let journal = self.journal(&node, &own, earlier)?;
-        let mut outdated = BTreeSet::new();
+        let mut outdated_files = BTreeSet::new();
         for (position, file) in self.files.iter().enumerate() {
             check_origin(file, journal.former, &node)?;
             if node.knows_later_start(&file.summary.header)? {
-                outdated.insert(position);
+                outdated_files.insert(position);
             }
         }
         if let Some(check) = &node.check {
@@ -173,7 +173,7 @@ impl Recovery {
             if is_outvoted && imports.contains_key(&id) && node.storage.is_some() {
                 node.give_up(&name, id);
             }
-            groups.push(self.describe(&node, name, id, &copies, chosen, &outdated));
+            groups.push(self.describe(&node, name, id, &copies, chosen, &outdated_files));
         }
 
         node.check_damage(|id| imports.contains_key(&id))?;
@@ -193,14 +193,14 @@ impl Recovery {
             lost.extend(groups.iter().flat_map(|group| group.voters.iter().copied()));
             lost.retain(|node| !survivors.contains(node));
         }
-        let outdated = &survivors - &self.current_survivors(&outdated);
+        let outdated_nodes = &survivors - &self.current_survivors(&outdated_files);
         let report = RecoveryReport {
             former_uid: journal.former,
             survivors,
             lost,
             groups,
             is_repeated,
-            outdated,
+            outdated: outdated_nodes,
         };
         Ok(RecoveryPlan {
             recovery: self,
@@ -303,6 +303,7 @@ impl Recovery {
         let meta = node.meta_id;
         for (name, id) in kept.iter().filter(|(_, id)| *id != meta) {
             let scratch = scratch(node, name, *id).await?;
+            // This export of one group is never stored, so it needs no cluster name.
             let header = node.header("", 1);
             let OpenGroup { group, head } = node.group(name, *id).await?;
             scratch

@@ -205,7 +205,8 @@ where
     async fn vote_after(&mut self, me: u64, term: C::Term) -> Outcome {
         let term = self.term().await?.max(term).next();
         let leader = LeaderIdOf::<C>::new(term, self.raft_id(me)?);
-        let vote = VoteOf::<C>::from_leader_id(leader, false);
+        let is_committed = false;
+        let vote = VoteOf::<C>::from_leader_id(leader, is_committed);
         Ok(self.spec.log.save_vote(&vote).await?)
     }
 
@@ -229,10 +230,11 @@ where
     }
 
     async fn build_snapshot(&mut self) -> Outcome<SnapshotOf<C, S::Data>> {
+        let force = true;
         let mut builder = self
             .spec
             .machine
-            .try_create_snapshot_builder(true)
+            .try_create_snapshot_builder(force)
             .await
             .ok_or("the state machine refused to build a snapshot")?;
         Ok(builder.build_snapshot().await?)
@@ -471,12 +473,11 @@ where
 
             if self.build_snapshot().await?.meta.last_log_id.as_ref() != Some(&last) {
                 let disk = self.spec.log_sizes.as_deref().map(LogSizes::disk);
-                return Err(
-                    match disk.and_then(|disk| disk.snapshot_errors().get(self.spec.id)) {
-                        Some(error) => error.into(),
-                        None => "the state machine built a snapshot without its last entry".into(),
-                    },
-                );
+                let cause = disk.and_then(|disk| disk.snapshot_errors().get(self.spec.id));
+                if let Some(error) = cause {
+                    return Err(error.into());
+                }
+                return Err("the state machine built a snapshot without its last entry".into());
             }
             done(Action::BuildSnapshot);
 

@@ -159,9 +159,10 @@ where
                 self.machine.apply(stream::iter(batch)).await?;
             }
 
+            let force = true;
             let mut builder = self
                 .machine
-                .try_create_snapshot_builder(true)
+                .try_create_snapshot_builder(force)
                 .await
                 .ok_or("the state machine refused to build a snapshot")?;
             if builder.build_snapshot().await?.meta.last_log_id != raft.last {

@@ -135,7 +135,8 @@ impl RaftManager {
     pub async fn drain(&self, node: u64, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         if let Ok(membership) = self.membership() {
             // A node that is not in the cluster may still lead groups that are outside it.
-            drop(drain::record(&membership, node, true, deadline).await);
+            let is_forced = true;
+            drop(drain::record(&membership, node, is_forced, deadline).await);
         }
         leaders::drain(self.leaders(), node, deadline).await
     }
@@ -333,11 +334,12 @@ impl RaftManager {
         let runtime = self
             .runtime()
             .map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        let is_partial = false;
         write_backup(
             &runtime.cluster,
             &mut output,
             step_timeout,
-            false,
+            is_partial,
             &mut progress,
         )
         .await
@@ -364,11 +366,12 @@ impl RaftManager {
         let runtime = self
             .runtime()
             .map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        let is_partial = true;
         write_backup(
             &runtime.cluster,
             &mut output,
             step_timeout,
-            true,
+            is_partial,
             &mut progress,
         )
         .await

@@ -231,7 +231,9 @@ impl<R> SessionTable<R> {
     pub fn acknowledge(&mut self, client: u128, oldest: u64) {
         if let Some(client) = self.clients.get_mut(&client) {
             let window = u64::from(self.limits.window);
-            client.advance(oldest.saturating_add(window).saturating_sub(1), self.limits);
+            // Move the window so that it starts at `oldest`.
+            let highest = oldest.saturating_add(window).saturating_sub(1);
+            client.advance(highest, self.limits);
         }
     }
 

@@ -225,7 +225,10 @@ impl Controller {
         let replicas = Arc::clone(&self.replicas);
         async move {
             let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
-            let follow = || match_record(&cluster, &replicas, &group, &options, |_, _| true);
+            let follow = || {
+                let every_node = |_, _| true;
+                match_record(&cluster, &replicas, &group, &options, every_node)
+            };
             let changed = async {
                 for command in commands {
                     if let MetaCommand::Zones(ZoneCommand::Assign { node, role, .. }) = command {
@@ -296,7 +299,8 @@ impl Controller {
                 return None;
             }
             if let (Some(to), MoveStage::Adding) = (to, stage) {
-                peers.record_move(to, true);
+                let has_succeeded = true;
+                peers.record_move(to, has_succeeded);
                 metrics::counter!("quicraft_replicas_copied_total").increment(1);
                 tracing::info!(target: "quicraft::cluster", node, %group, from, to, "copied a replica");
             }
@@ -327,7 +331,8 @@ impl Controller {
             target: "quicraft::cluster", node, %group, from, to, %error, "giving up the move of a replica"
         );
         if let (Some(to), Hopeless::Fruitless) = (to, reason) {
-            peers.record_move(to, false);
+            let has_succeeded = false;
+            peers.record_move(to, has_succeeded);
         }
         Some((group, MoveStep::Cancel(moving)))
     }

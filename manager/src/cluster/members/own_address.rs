@@ -158,8 +158,8 @@ async fn record_addresses(cluster: &Cluster, membership: &Membership, addresses:
     let mut last_logged = String::new();
     loop {
         let options = ChangeOptions::until(Instant::now() + cluster.config().change_timeout);
-        let moved = membership.change_address(cluster.me(), addresses.clone(), &options);
-        let Err(error) = moved.await else {
+        let change = membership.change_address(cluster.me(), addresses.clone(), &options);
+        let Err(error) = change.await else {
             return;
         };
         if let ClusterError::Refused(MetaRefusal::AddressTaken {

@@ -160,7 +160,8 @@ pub(in crate::cluster) async fn verify(cluster: Arc<Cluster>, roster: Arc<Roster
         sleep(CHECK_INTERVAL).await;
         let mut running = Vec::new();
         for (peer, record) in peers(&cluster) {
-            let addresses = roster.former.dialable(&cluster, &record, true);
+            let is_current = true;
+            let addresses = roster.former.dialable(&cluster, &record, is_current);
             let previous = checks.remove(&record.node);
             running.push(async move {
                 let check = Check::run(&peer, addresses, previous).await?;

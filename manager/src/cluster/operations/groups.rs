@@ -41,6 +41,7 @@ async fn bootstrap_node(cluster: &Cluster, group: &NewGroup, deadline: Instant) 
     if voters.len() <= 1 || !voters.contains(&requested) {
         return requested;
     }
+    // Try the voters in a circle, starting with the requested one.
     for &node in voters.range(requested..).chain(voters.range(..requested)) {
         let table = cluster.monitor.refresh([node], halfway_to(deadline)).await;
         if table.is_up(node) {
@@ -105,8 +106,10 @@ pub(crate) fn create_family<'a>(
                     groups.into_iter().map(MetaCommand::CreateGroup).collect();
                 // The last group comes first, because its number tells other nodes how many there
                 // are.
-                let last = commands.pop().into_iter().collect();
-                record_all(cluster, last, deadline).await?;
+                let last = commands.pop();
+                if let Some(last) = last {
+                    record_all(cluster, vec![last], deadline).await?;
+                }
                 record_all(cluster, commands, deadline).await?;
             }
         }
@@ -157,9 +160,11 @@ pub(crate) fn delete<'a>(
                 .map(|(group, id)| MetaCommand::RemoveGroup { group, id })
                 .collect();
             // The last group goes last, because its number tells other nodes how many there are.
-            let last = commands.pop().into_iter().collect();
+            let last = commands.pop();
             record_all(cluster, commands, deadline).await?;
-            record_all(cluster, last, deadline).await?;
+            if let Some(last) = last {
+                record_all(cluster, vec![last], deadline).await?;
+            }
         }
 
         // The caller's next operation may check the local state.

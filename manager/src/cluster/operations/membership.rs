@@ -160,7 +160,7 @@ impl Membership {
     ) -> Result<(), ClusterError> {
         let node = change.node;
         let options = change.options;
-        let removed = async {
+        let removal = async {
             change.evacuate(&self.planner).await?;
             change.add_substitutes(&self.planner).await?;
             let leave = MetaCommand::Leave { node };
@@ -168,7 +168,7 @@ impl Membership {
             change.advance(intent, Stage::Leaving).await?;
             change.remove_from_groups().await
         };
-        match Box::pin(removed).await {
+        match Box::pin(removal).await {
             Err(error @ ClusterError::Refused(_)) => Err(error),
             // Peers disconnect a node as soon as it is removed, so a node that removes itself may
             // get an error although it has succeeded.
@@ -236,8 +236,8 @@ impl Membership {
     ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
         Box::pin(async move {
             let mut change = self.change(node, options);
-            let moved = MetaCommand::Move { node, addresses };
-            change.record(ChangeStep::NoteMove, moved).await?;
+            let command = MetaCommand::Move { node, addresses };
+            change.record(ChangeStep::NoteMove, command).await?;
             change.settle(|_, group| group.role(node).is_some()).await?;
             Ok(change.into_report())
         })

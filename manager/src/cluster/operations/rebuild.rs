@@ -98,8 +98,9 @@ async fn keep(
         return Err(not_rebuilt(group, node, reason));
     }
 
+    let is_measured = |_: &[u8]| false;
     client
-        .request::<()>(method::TRUST, &node, step_deadline, |_| false)
+        .request::<()>(method::TRUST, &node, step_deadline, is_measured)
         .await
         .map_err(|error| not_rebuilt(group, node, error))?;
     // This only ends the health report sooner than the next comparison in the background would.
@@ -517,9 +518,10 @@ impl Rebuild<'_> {
         let source = self.source;
         let deadline = self.step_deadline();
         if trouble == Some(Trouble::Outvoted) {
+            let is_measured = |_: &[u8]| false;
             // Protocol rule M8.
             group
-                .request::<()>(method::TRUST, &source, deadline, |_| false)
+                .request::<()>(method::TRUST, &source, deadline, is_measured)
                 .await?;
             return Ok(None);
         }

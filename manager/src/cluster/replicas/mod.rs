@@ -40,6 +40,9 @@ use crate::observation::peers::Trouble;
 use crate::requests::control::Close;
 use crate::{ClusterError, FactoryError, GroupName, OperationError};
 
+/// The floor that is recorded for a group when the entry that this node must reach is not known.
+const UNKNOWN_FLOOR: &str = "";
+
 /// Opens and deletes replicas for the cluster. The methods are those of the application's
 /// [`GroupFactory`](crate::GroupFactory), without the manager that the application needs.
 pub(crate) trait ReplicaFactory: Declared {
@@ -270,7 +273,7 @@ impl Replicas {
             if this.is_given_up(&name, id) {
                 this.stop(&name, id).await;
                 this.inventory
-                    .record_left(&this.cluster, id, &name, "")
+                    .record_left(&this.cluster, id, &name, UNKNOWN_FLOOR)
                     .await;
                 this.destroy_or_retain(&name, id).await;
             } else if !this.cluster.has_role(&name, id) {
@@ -318,7 +321,9 @@ impl Replicas {
             if !known || !state.is_joining_or_member(cluster.me()) {
                 // This node never rejoins, but after a restart it may replay a state in which the
                 // group exists and it still has a role, and open the group with an empty log.
-                self.inventory.record_left(cluster, id, name, "").await;
+                self.inventory
+                    .record_left(cluster, id, name, UNKNOWN_FLOOR)
+                    .await;
                 return true;
             }
 
@@ -331,11 +336,13 @@ impl Replicas {
                 return false;
             }
             // A node that has not learned its floor since it last left has acknowledged nothing.
-            let lacks_floor = self.inventory.has_left(id) == Left::Noted(String::new());
+            let lacks_floor = self.inventory.has_left(id) == Left::Noted(UNKNOWN_FLOOR.to_owned());
             if !lacks_floor && !self.is_removed_from(name).await {
                 return false;
             }
-            self.inventory.record_left(cluster, id, name, "").await;
+            self.inventory
+                .record_left(cluster, id, name, UNKNOWN_FLOOR)
+                .await;
             return true;
         }
     }
@@ -423,11 +430,13 @@ impl Replicas {
             cluster.pause().await;
         }
 
-        cluster.peers().record_opening(id, false);
+        let has_failed = false;
+        cluster.peers().record_opening(id, has_failed);
+        let is_contradicted = false;
         cluster
             .local
             .contradictions
-            .set(GroupId::new(id), false)
+            .set(GroupId::new(id), is_contradicted)
             .await;
         cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.

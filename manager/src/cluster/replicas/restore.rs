@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use quicraft_transport::{LinkState, NodeId};
 use tokio::time::{Instant, timeout_at};
 
+use super::UNKNOWN_FLOOR;
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::inspection::refusals::LinkRefusal;
@@ -64,7 +65,7 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
             let mark_as_left = |record: &mut Record| {
                 for id in other_groups(cluster, &state) {
                     if !record.stored.contains_key(&id) {
-                        record.left.insert(id, String::new());
+                        record.left.insert(id, UNKNOWN_FLOOR.to_owned());
                     }
                 }
             };

@@ -22,7 +22,9 @@ pub(crate) fn record(
         if state.release.is_none() {
             // This checks that all nodes use protocol version 6, and keeps older nodes out
             // afterwards.
-            releases::record(cluster, ReleaseCommand::Offer(0), false, deadline).await?;
+            let offer = ReleaseCommand::Offer(0);
+            let may_switch_protocol = false;
+            releases::record(cluster, offer, may_switch_protocol, deadline).await?;
         }
         cluster.record_and_apply(command, deadline).await
     })

@@ -298,13 +298,18 @@ pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
     let is_new = cluster.config().activates_releases && state.uid == 0 && state.release.is_none();
     let is_held = state.release.is_some_and(|release| release.is_held);
     drop(state);
-    if is_held || !(is_new || is_pending(cluster)) {
+    if is_held {
+        return true;
+    }
+    let is_due = is_new || is_pending(cluster);
+    if !is_due {
         return true;
     }
 
     let offer = ReleaseCommand::Offer(cluster.transport().release());
     let deadline = Instant::now() + cluster.config().step_timeout;
-    let Err(error) = record(cluster, offer, true, deadline).await else {
+    let may_switch_protocol = true;
+    let Err(error) = record(cluster, offer, may_switch_protocol, deadline).await else {
         return true;
     };
     tracing::debug!(

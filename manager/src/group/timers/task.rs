@@ -399,7 +399,8 @@ impl Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
-        self.announce(Role::Absent, false, Instant::now());
+        let is_idle = false;
+        self.announce(Role::Absent, is_idle, Instant::now());
     }
 }
 
@@ -431,7 +432,8 @@ where
     }
 
     let Some(other) = raft.voter_ids().find(|id| id != raft.node_id()) else {
-        return raft.trigger().elect(false).await;
+        let pre_vote = false;
+        return raft.trigger().elect(pre_vote).await;
     };
     if vote.is_committed() {
         // openraft starts no pre-vote while it has a lease. The announcement of a leadership
@@ -439,5 +441,6 @@ where
         let transfer = TransferLeaderRequest::new(vote, other, None);
         drop(raft.handle_transfer_leader(transfer).await?);
     }
-    raft.trigger().elect(true).await
+    let pre_vote = true;
+    raft.trigger().elect(pre_vote).await
 }

@@ -184,10 +184,12 @@ impl<'a> Flight<'a> {
     /// Records the facts for a batch whose first request is `question`. This must be called before
     /// the batch is sent.
     fn begin(question: &Question, peer: Option<&'a Peer>, sent: Sent) -> Self {
-        let start = match peer {
-            _ if sent.is_parked => Start::Parked,
-            None => Start::Local,
-            Some(peer) => Start::Call(Link::to(peer)),
+        let start = if sent.is_parked {
+            Start::Parked
+        } else if let Some(peer) = peer {
+            Start::Call(Link::to(peer))
+        } else {
+            Start::Local
         };
         Self {
             peer,

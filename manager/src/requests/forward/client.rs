@@ -21,6 +21,12 @@ use crate::{
     RequestError, Transferred,
 };
 
+/// Includes a request in the metrics, whatever its response is.
+pub(super) const ALWAYS_MEASURED: fn(&[u8]) -> bool = |_| true;
+
+/// Leaves a request out of the metrics, unless it fails.
+const NEVER_MEASURED: fn(&[u8]) -> bool = |_| false;
+
 /// An untyped handle for administering a group from any node, including nodes that do not host it.
 ///
 /// May be cloned to obtain another handle to the same group. All clones share one
@@ -116,7 +122,7 @@ impl GroupClient {
         deadline: Instant,
     ) -> Result<Changed, OperationError> {
         let (leader, response) = self
-            .request(method::PREPARE, goal, deadline, |_| true)
+            .request(method::PREPARE, goal, deadline, ALWAYS_MEASURED)
             .await?;
         self.unless_refused(leader, response)
     }
@@ -128,7 +134,7 @@ impl GroupClient {
         deadline: Instant,
     ) -> Result<GroupStep, OperationError> {
         let (leader, response) = self
-            .request(method::SET_VOTERS, change, deadline, |_| true)
+            .request(method::SET_VOTERS, change, deadline, ALWAYS_MEASURED)
             .await?;
         self.unless_refused(leader, response)
     }
@@ -146,7 +152,7 @@ impl GroupClient {
     /// This method is cancel safe.
     pub async fn progress(&self, deadline: Instant) -> Result<GroupProgress, OperationError> {
         let (_leader, progress) = self
-            .request(method::PROGRESS, &(), deadline, |_| true)
+            .request(method::PROGRESS, &(), deadline, ALWAYS_MEASURED)
             .await?;
         Ok(progress)
     }
@@ -168,7 +174,7 @@ impl GroupClient {
         deadline: Instant,
     ) -> Result<Transferred, OperationError> {
         let (leader, response) = self
-            .request(method::TRANSFER, &to, deadline, |_| true)
+            .request(method::TRANSFER, &to, deadline, ALWAYS_MEASURED)
             .await?;
         self.unless_refused(leader, response)
     }
@@ -186,7 +192,7 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn query(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
-        let question = Question::encoded(method::QUERY, query, deadline, |_| true);
+        let question = Question::encoded(method::QUERY, query, deadline, ALWAYS_MEASURED);
         let served = self.ask(&self.origin.queries, question).await?;
         let (_leader, output) = self.decode(served)?;
         Ok(output)
@@ -203,7 +209,7 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn long_poll(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
-        let question = Question::encoded(method::QUERY, query, deadline, |_| false);
+        let question = Question::encoded(method::QUERY, query, deadline, NEVER_MEASURED);
         let served = self.ask(&Arc::default(), question).await?;
         let (_leader, output) = self.decode(served)?;
         Ok(output)

@@ -570,8 +570,13 @@ impl State {
         };
         let has_worked = self.pace.has_served_since(request.started);
 
+        if request.is_stopped() {
+            let error = origin.stopped();
+            request.finish(Err(error));
+            return;
+        }
+
         let error = match delay {
-            _ if request.is_stopped() => origin.stopped(),
             None if leader.is_some() => {
                 no_leader("the deadline passed before the request was sent")
             }

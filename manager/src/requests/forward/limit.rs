@@ -53,7 +53,8 @@ struct Measurement {
 impl Measurement {
     /// Returns whether `latest` replaces this measurement as the longest recent one.
     fn is_replaced_by(self, latest: Self) -> bool {
-        let memory = MEMORY_MIN.max(2 * self.latency.min(OUTLIER_FACTOR * latest.latency));
+        let capped_latency = self.latency.min(OUTLIER_FACTOR * latest.latency);
+        let memory = MEMORY_MIN.max(2 * capped_latency);
         latest.latency >= self.latency || latest.at - self.at > memory
     }
 }
@@ -133,7 +134,9 @@ impl Limit {
         let slow = (sample.timeout / SLOW_DIVISOR).clamp(SLOW_BOUNDS.0, SLOW_BOUNDS.1);
         if took > slow {
             // The part of the limit that is not in use has not caused the delay.
-            self.bytes = LIMIT_MIN.max(self.bytes.min(in_flight).saturating_sub(bytes / 2));
+            let in_use = self.bytes.min(in_flight);
+            let reduced = in_use.saturating_sub(bytes / 2);
+            self.bytes = reduced.max(LIMIT_MIN);
         }
         if !sample.is_applied {
             self.overdue = self.overdue.max(took);

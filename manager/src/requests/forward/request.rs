@@ -15,6 +15,7 @@ use quicraft_transport::task::detach;
 use quicraft_transport::{NodeId, TransportConfig};
 use tokio::time::Instant;
 
+use super::client::ALWAYS_MEASURED;
 use super::command::Checked;
 use super::pending::{Body, Command, Pending, Question, Replying, Response};
 use super::{GroupClient, MemberError, Number, method, policy_body};
@@ -194,7 +195,7 @@ impl GroupClient {
         deadline: Instant,
     ) -> Result<(u64, ReadLogId<C>), RequestError> {
         let body = policy_body(policy);
-        let question = Question::encoded(method::READ_POINT, body, deadline, |_| true);
+        let question = Question::encoded(method::READ_POINT, body, deadline, ALWAYS_MEASURED);
         let served = self.ask(&self.origin.reads, question).await?;
         self.decode(served)
     }

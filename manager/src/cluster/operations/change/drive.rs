@@ -109,9 +109,29 @@ impl<'a> Change<'a> {
         self.cluster.current_state(self.options.deadline).await
     }
 
+    /// Notifies the observer that `step` is starting.
+    pub(super) fn step_starting(
+        &self,
+        group: Option<&GroupName>,
+        step: ChangeStep,
+    ) -> impl Future<Output = ()> {
+        let done = false;
+        self.notify_step(group, step, done)
+    }
+
+    /// Notifies the observer that `step` is done, and emits an event.
+    pub(super) fn step_done(
+        &self,
+        group: Option<&GroupName>,
+        step: ChangeStep,
+    ) -> impl Future<Output = ()> {
+        let done = true;
+        self.notify_step(group, step, done)
+    }
+
     /// Notifies the observer that a step is starting or done, and emits an event for a completed
     /// step.
-    pub(super) async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
+    async fn notify_step(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
         let node = self.node;
         if done && step != ChangeStep::AwaitLag {
             self.cluster.local.raise(Event::StepTaken {
@@ -189,7 +209,7 @@ impl<'a> Change<'a> {
     async fn await_registration(&self) -> Result<(), ClusterError> {
         let node = self.node;
         let started = Instant::now();
-        self.at(None, ChangeStep::AwaitSeat, false).await;
+        self.step_starting(None, ChangeStep::AwaitSeat).await;
 
         let is_registered =
             |state: &MetaState| state.nodes.get(&node).is_some_and(|entry| entry.seated);
@@ -210,7 +230,7 @@ impl<'a> Change<'a> {
             return Err(refusal.unwrap_or(ClusterError::NotSeated { node, waited }));
         }
 
-        self.at(None, ChangeStep::AwaitSeat, true).await;
+        self.step_done(None, ChangeStep::AwaitSeat).await;
         Ok(())
     }
 
@@ -425,7 +445,7 @@ impl<'a> Change<'a> {
                 // If the learner caught up now, it would be promoted without the choice above, and
                 // without notice to the observer.
                 Some(ChangeStep::AwaitLag) => return Ok(self.await_lag(group).await),
-                Some(step) => self.at(Some(group), step, false).await,
+                Some(step) => self.step_starting(Some(group), step).await,
             }
         }
 
@@ -439,7 +459,7 @@ impl<'a> Change<'a> {
             StepRequest::Nothing => GroupStep::Done,
         };
         if let Some(step) = ChangeStep::of(&step) {
-            self.at(Some(group), step, true).await;
+            self.step_done(Some(group), step).await;
             return Ok(Next::Took(step));
         }
         if target == Target::Replicating && !self.has_log(group).await? {
@@ -450,8 +470,8 @@ impl<'a> Change<'a> {
 
     /// Notifies the observer that the node is still catching up.
     async fn await_lag(&self, group: &GroupName) -> Next {
-        self.at(Some(group), ChangeStep::AwaitLag, false).await;
-        self.at(Some(group), ChangeStep::AwaitLag, true).await;
+        self.step_starting(Some(group), ChangeStep::AwaitLag).await;
+        self.step_done(Some(group), ChangeStep::AwaitLag).await;
         Next::Took(ChangeStep::AwaitLag)
     }
 
@@ -554,7 +574,7 @@ impl<'a> Change<'a> {
             return;
         }
 
-        self.at(Some(group), ChangeStep::Close, false).await;
+        self.step_starting(Some(group), ChangeStep::Close).await;
         match self.close(group, id).await {
             Ok(()) if has_just_left => steps.push(ChangeStep::Close),
             Ok(()) => {}
@@ -564,7 +584,7 @@ impl<'a> Change<'a> {
                 "could not notify a node that it was removed from a group"
             ),
         }
-        self.at(Some(group), ChangeStep::Close, true).await;
+        self.step_done(Some(group), ChangeStep::Close).await;
     }
 
     /// Asks the node to delete its replica of a group that it has left, and waits briefly for that.

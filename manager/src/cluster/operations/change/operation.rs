@@ -191,13 +191,13 @@ impl Change<'_> {
         command: MetaCommand,
     ) -> Result<(), ClusterError> {
         for &step in steps {
-            self.at(None, step, false).await;
+            self.step_starting(None, step).await;
         }
         // Wait for the change to be applied locally, because the next steps read the local state.
         let deadline = self.options.deadline;
         self.cluster.record_and_apply(command, deadline).await?;
         for &step in steps {
-            self.at(None, step, true).await;
+            self.step_done(None, step).await;
         }
         Ok(())
     }

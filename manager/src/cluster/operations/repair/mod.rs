@@ -120,6 +120,7 @@ pub(crate) async fn repair(
     let cluster = &*membership.cluster;
     let request = request(cluster, &nodes, path)?;
     let state = cluster.meta.state();
+    // No ID exceeds `u64::MAX`, so only a repair that is still running can match.
     if state.operations.begun(u64::MAX, &request).is_none() {
         // A large backup is verified after the repair has been recorded.
         let plan = plan_within(
