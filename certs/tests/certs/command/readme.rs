@@ -75,7 +75,7 @@ fn every_command_is_in_the_readme() {
         .filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next())
         .filter(|name| *name != "help")
         .collect();
-    assert_eq!(names.len(), 13, "{names:?}");
+    assert_eq!(names.len(), 14, "{names:?}");
     for name in names {
         assert!(README.contains(&format!("quicraft-certs {name}")), "{name}");
     }
