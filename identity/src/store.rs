@@ -111,6 +111,7 @@ impl CredentialStore {
 
     /// Sets the [`reload_error`](Self::reload_error). The transport does this for the files that it
     /// watches.
+    #[doc(hidden)]
     pub fn set_reload_error(&self, error: Option<String>) {
         self.reload_error.store(error.map(Arc::new));
     }

@@ -277,6 +277,7 @@ impl DiskWatch {
 
     /// Estimates the memory in bytes that the snapshots of the [state machines](crate::Machine) on this disk
     /// need while they are written. States with files of their own do not count.
+    #[doc(hidden)]
     pub fn memory_for_snapshots(&self) -> u64 {
         let mut largest = 0;
         let mut total = 0;
@@ -341,6 +342,7 @@ impl DiskWatch {
     }
 
     /// Returns whether the disk is [low](Self::is_low) on bytes, rather than only on inodes.
+    #[doc(hidden)]
     pub fn lacks_bytes(&self) -> bool {
         self.is_low() && lock(&self.0.state).lacks_bytes
     }

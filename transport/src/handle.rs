@@ -317,6 +317,7 @@ impl TransportHandle {
     /// Returns when `node` last dialled this node as a member of a different cluster. Unlike the
     /// status of a link, this also covers a node that is not in the roster. See
     /// [`expected_by_nodes`](Self::expected_by_nodes).
+    #[doc(hidden)]
     pub fn last_expected_by(&self, node: NodeId) -> Option<tokio::time::Instant> {
         self.local.expected_by.last_dial(node)
     }

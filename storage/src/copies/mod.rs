@@ -98,11 +98,13 @@ impl Copies {
     }
 
     /// Returns the first log index that a running copy needs after its snapshot.
+    #[doc(hidden)]
     pub fn needed_by_running(&self) -> Option<u64> {
         self.first_needed(|_, hold| hold.expires.is_none())
     }
 
     /// Returns the first log index that an interrupted copy needs if it resumes.
+    #[doc(hidden)]
     pub fn needed_by_interrupted(&self) -> Option<u64> {
         self.first_needed(|_, hold| hold.expires.is_some())
     }

@@ -155,6 +155,7 @@ impl Digests {
     /// Sets whether the state is known to differ from those of the other replicas. The snapshots of
     /// such a state cannot be read, so that the difference does not spread. Reads that have already
     /// begun fail too.
+    #[doc(hidden)]
     pub fn set_suspect(&self, is_suspect: bool) {
         self.0.suspicion.set(is_suspect);
     }

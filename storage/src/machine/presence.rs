@@ -20,6 +20,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn has_lost_snapshot(&self) -> bool {
         if !self.needs_file() {
             return false;

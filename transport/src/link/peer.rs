@@ -259,6 +259,7 @@ impl Peer {
 
     /// Returns the peer's boot ID on the current or last link, or `None` if there has never been
     /// one.
+    #[doc(hidden)]
     pub fn last_boot(&self) -> Option<u128> {
         lock(&self.state.machine).record().boot()
     }

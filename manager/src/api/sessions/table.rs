@@ -137,6 +137,7 @@ impl<R> SessionTable<R> {
 
     /// Returns everything that decides whether a command is applied, for a comparison of replicas.
     /// The responses are left out, because equal responses may be represented in different ways.
+    #[doc(hidden)]
     pub fn without_responses(&self) -> impl Serialize + use<R> {
         let mut clients = Vec::with_capacity(self.clients.len());
         for (&id, client) in &self.clients {

@@ -132,6 +132,7 @@ impl MetaState {
     }
 
     /// Returns whether `node` is still receiving the data of `group` in a move.
+    #[doc(hidden)]
     pub fn is_arriving(&self, group: &GroupName, node: u64) -> bool {
         // Every node has the data of the meta group.
         if self.is_meta_group(group) {

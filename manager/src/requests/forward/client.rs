@@ -208,6 +208,7 @@ impl GroupClient {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn long_poll(&self, query: Bytes, deadline: Instant) -> Result<Bytes, RequestError> {
         let question = Question::encoded(method::QUERY, query, deadline, NEVER_MEASURED);
         let served = self.ask(&Arc::default(), question).await?;

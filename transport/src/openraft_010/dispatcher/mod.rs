@@ -182,6 +182,7 @@ where
 
     /// Declares that the application passes concurrent writes to openraft together, with
     /// `client_write_many`. The leader then no longer yields to writers between append requests.
+    #[doc(hidden)]
     pub fn with_batched_writes(self) -> Self {
         if let Some(listing) = &self.listing {
             listing.set_writes_batched();

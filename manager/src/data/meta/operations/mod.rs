@@ -237,6 +237,7 @@ impl Operations {
 impl MetaState {
     /// Returns whether the cluster records its [operations](crate::operations). It does so once it
     /// has [switched](crate::RaftManager::active_protocol) to protocol version 7.
+    #[doc(hidden)]
     pub fn records_operations(&self) -> bool {
         self.protocol >= Some(PROTOCOL_SWITCHES_SINCE)
     }
