@@ -170,7 +170,7 @@ fn stop_writer(writer: WorkerGuard) {
     });
     if stopping.is_ok() {
         // Nothing is ever sent, so the wait ends when the sender is dropped or the time is up.
-        done.recv_timeout(FLUSH_TIMEOUT).unwrap_or_default();
+        let _disconnected_or_late = done.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 

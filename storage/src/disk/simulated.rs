@@ -184,13 +184,14 @@ impl Simulated {
     pub(crate) fn crash(&self, crash: Crash, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let listings = self.listings();
-        let names = match (crash, listings.former.len()) {
-            (Crash::Power, changes @ 1..) => {
-                let kept = random.random_range(0..=changes);
-                listings.former.get(kept).unwrap_or(&listings.now)
+        let mut names = &listings.now;
+        if crash == Crash::Power && !listings.former.is_empty() {
+            let changes = listings.former.len();
+            let surviving_changes = random.random_range(0..=changes);
+            if surviving_changes < changes {
+                names = &listings.former[surviving_changes];
             }
-            _ => &listings.now,
-        };
+        }
         let left = Self::default();
         let files = names.iter().map(|(name, file)| {
             let contents = file.contents();
@@ -213,15 +214,11 @@ impl Simulated {
         // After a process crash, unsynced directory changes can still be lost in a later power
         // failure.
         let former = match crash {
-            Crash::Process => {
-                let known = |names: &Names| {
-                    let files = names.keys().filter_map(|name| now.get_key_value(name));
-                    files
-                        .map(|(name, file)| (name.clone(), Arc::clone(file)))
-                        .collect()
-                };
-                listings.former.iter().map(known).collect()
-            }
+            Crash::Process => listings
+                .former
+                .iter()
+                .map(|listing| relink(listing, &now))
+                .collect(),
             Crash::Power => Vec::new(),
         };
         *left.listings() = Listings { now, former };
@@ -229,23 +226,37 @@ impl Simulated {
     }
 }
 
+/// Points each name of an earlier `listing` at its entry in `files`, and drops the names that have none.
+fn relink(listing: &Names, files: &Names) -> Names {
+    let mut relinked = Names::new();
+    for name in listing.keys() {
+        if let Some(file) = files.get(name) {
+            relinked.insert(name.clone(), Arc::clone(file));
+        }
+    }
+    relinked
+}
+
 /// Returns the contents of a file after a power failure. The result has all synced data and a
 /// random subset of the unsynced writes, which are split into pieces of random size.
 fn torn(contents: &Contents, random: &mut StdRng) -> Contents {
     let mut bytes = contents.synced.clone();
-    let kept = random.random_range(0..=4);
+    // Each change survives with a probability of this many quarters.
+    let surviving_quarters = random.random_range(0..=4);
     let piece = random.random_range(1..200);
     for change in &contents.pending {
         match change {
             Change::Write(offset, written) => {
                 let offsets = (*offset..).step_by(piece);
                 for (offset, written) in offsets.zip(written.chunks(piece)) {
-                    if random.random_range(0..4) < kept {
+                    if random.random_range(0..4) < surviving_quarters {
                         Change::Write(offset, written.to_vec()).apply(&mut bytes);
                     }
                 }
             }
-            Change::Cut(_) if random.random_range(0..4) < kept => change.apply(&mut bytes),
+            Change::Cut(_) if random.random_range(0..4) < surviving_quarters => {
+                change.apply(&mut bytes)
+            }
             Change::Cut(_) => {}
         }
     }

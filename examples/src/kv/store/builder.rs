@@ -50,19 +50,12 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let fatal = |error| self.store.fatal(error);
         // The snapshot reads only the database, so flush the applied entries to it first.
         self.store.flush(&self.group).await.map_err(fatal)?;
-        let built = with_descriptors(|| {
+        let attempt = || {
             let store = Arc::clone(&self.store);
             let group = Arc::clone(&self.group);
-            blocking(move || {
-                store.keep_snapshot(&group, |part| {
-                    write(&store, group.id, part).map_err(|error| match error {
-                        WriteError::Io(error) => StoreError::of_file("write", part, error),
-                        WriteError::Store(error) => error,
-                    })
-                })
-            })
-        });
-        let (header, file) = built.await.map_err(fatal)?;
+            blocking(move || build_file(&store, &group))
+        };
+        let (header, file) = with_descriptors(attempt).await.map_err(fatal)?;
         // The log is purged next. Make its entries durable in the database, so that recovery from a
         // crash does not have to reinstall the snapshot.
         self.store.sync(&self.group).await.map_err(fatal)?;
@@ -71,6 +64,17 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             snapshot: tokio::fs::File::from_std(file),
         })
     }
+}
+
+/// Writes the group's snapshot file, and returns it together with its header.
+fn build_file(store: &Inner, group: &Group) -> Result<(Header, File), StoreError> {
+    store.keep_snapshot(group, |temporary_path| {
+        match write(store, group.id, temporary_path) {
+            Ok(header) => Ok(header),
+            Err(WriteError::Io(error)) => Err(StoreError::of_file("write", temporary_path, error)),
+            Err(WriteError::Store(error)) => Err(error),
+        }
+    })
 }
 
 fn write(store: &Inner, group: u64, part: &Path) -> Result<Header, WriteError> {

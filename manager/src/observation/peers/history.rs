@@ -46,7 +46,7 @@ struct GivenUp {
 
 impl History {
     /// Records the node's place, and returns the time since it last changed.
-    pub(super) fn placed_for(&mut self, place: Place, now: Instant) -> Duration {
+    pub(super) fn record_place(&mut self, place: Place, now: Instant) -> Duration {
         if let Some((known, since)) = &self.place
             && *known == place
         {
@@ -56,8 +56,8 @@ impl History {
         Duration::ZERO
     }
 
-    /// Records whether the node works, and returns whether it has been failing for `limit`.
-    pub(super) fn is_lost(&mut self, is_working: bool, limit: Duration, now: Instant) -> bool {
+    /// Records whether the node works. `limit` is the time after which a failing node counts as lost.
+    pub(super) fn record_health(&mut self, is_working: bool, limit: Duration, now: Instant) {
         if !is_working {
             let first = self.failures.map_or(now, |failures| failures.first);
             self.failures = Some(Failures { first, latest: now });
@@ -66,6 +66,10 @@ impl History {
         {
             self.failures = None;
         }
+    }
+
+    /// Returns whether the node has been failing for at least `limit`.
+    pub(super) fn has_failed_for(&self, limit: Duration) -> bool {
         self.failures
             .is_some_and(|failures| failures.latest - failures.first >= limit)
     }
@@ -121,7 +125,10 @@ mod tests {
     /// Returns the seconds at which a node counts as lost, if it works at the given seconds.
     fn lost(works: impl Fn(u32) -> bool) -> Vec<u32> {
         let (mut history, start) = (History::default(), Instant::now());
-        let is_lost = |&at: &u32| history.is_lost(works(at), 15 * SECOND, start + at * SECOND);
+        let is_lost = |&at: &u32| {
+            history.record_health(works(at), 15 * SECOND, start + at * SECOND);
+            history.has_failed_for(15 * SECOND)
+        };
         (0..40).filter(is_lost).collect()
     }
 

@@ -37,10 +37,30 @@ pub(crate) struct Peers {
     state: Mutex<State>,
 }
 
+/// The result of asking a node for its condition.
+struct Probe {
+    at: Instant,
+    outcome: ProbeOutcome,
+}
+
+enum ProbeOutcome {
+    Reported(Report),
+    Silent,
+}
+
+impl Probe {
+    const fn report(&self) -> Option<&Report> {
+        match &self.outcome {
+            ProbeOutcome::Reported(report) => Some(report),
+            ProbeOutcome::Silent => None,
+        }
+    }
+}
+
 #[derive(Default)]
 struct State {
-    /// The latest report of each node, or `None` if the node failed to respond, with its time.
-    reports: HashMap<u64, (Instant, Option<Report>)>,
+    /// The latest probe of each node.
+    probes: HashMap<u64, Probe>,
     histories: HashMap<u64, History>,
     /// The IDs of the groups that this node has failed to open.
     unopened: BTreeSet<u64>,
@@ -94,28 +114,34 @@ impl Peers {
 
     /// Records the report of `node`, which may be this node.
     pub(crate) fn record(&self, node: u64, disk: Disk, condition: Condition) {
-        let now = Instant::now();
         let report = Report {
             disk,
             condition: Arc::new(condition),
         };
-        lock(&self.state).reports.insert(node, (now, Some(report)));
+        self.record_probe(node, ProbeOutcome::Reported(report));
     }
 
     /// Records that `node` has not responded, although its link may not have timed out yet.
     pub(crate) fn record_silence(&self, node: u64) {
-        let now = Instant::now();
-        lock(&self.state).reports.insert(node, (now, None));
+        self.record_probe(node, ProbeOutcome::Silent);
+    }
+
+    fn record_probe(&self, node: u64, outcome: ProbeOutcome) {
+        let probe = Probe {
+            at: Instant::now(),
+            outcome,
+        };
+        lock(&self.state).probes.insert(node, probe);
     }
 
     /// Returns whether each connected peer has a link to `node`, as far as it has recently reported that.
     pub(crate) fn links_to(&self, node: u64) -> BTreeMap<u64, bool> {
         let mut links: BTreeMap<u64, bool> = lock(&self.state)
-            .reports
+            .probes
             .iter()
-            .filter_map(|(&peer, (at, report))| {
-                let report = report.as_ref()?;
-                if at.elapsed() > self.config.health_grace {
+            .filter_map(|(&peer, probe)| {
+                let report = probe.report()?;
+                if probe.at.elapsed() > self.config.health_grace {
                     return None;
                 }
                 Some((peer, !report.condition.down.contains(&node)))
@@ -240,16 +266,18 @@ impl Peers {
 
         let mut state = lock(&self.state);
         state.histories.retain(|node, _| nodes.contains(node));
-        state.reports.retain(|node, _| nodes.contains(node));
+        state.probes.retain(|node, _| nodes.contains(node));
         for (&node, row) in &mut table.rows {
-            match state.reports.get(&node) {
-                Some((at, _)) if now - *at > config.health_grace => {}
-                Some((_, Some(report))) => {
-                    row.disk = report.disk;
-                    row.condition = Arc::clone(&report.condition);
+            if let Some(probe) = state.probes.get(&node)
+                && now - probe.at <= config.health_grace
+            {
+                match &probe.outcome {
+                    ProbeOutcome::Reported(report) => {
+                        row.disk = report.disk;
+                        row.condition = Arc::clone(&report.condition);
+                    }
+                    ProbeOutcome::Silent => row.link = Link::Down,
                 }
-                Some((_, None)) => row.link = Link::Down,
-                None => {}
             }
             if node == self.me() {
                 row.condition = Arc::new(state.condition_of_self(node));
@@ -260,11 +288,13 @@ impl Peers {
                 has_joined: cluster.standing(node) != Some(NodeStanding::Joining),
                 zone: cluster.zone(node).cloned(),
             };
-            if history.placed_for(place, now) < config.rebalance_delay {
+            let time_in_place = history.record_place(place, now);
+            if time_in_place < config.rebalance_delay {
                 table.is_growing = true;
             }
             if let Some(limit) = config.rebuild_after {
-                row.is_lost = history.is_lost(row.is_working(), limit, now);
+                history.record_health(row.is_working(), limit, now);
+                row.is_lost = history.has_failed_for(limit);
             }
             row.is_avoided = history.is_avoided(|| self.boot(node), config.change_timeout, now);
         }
@@ -296,8 +326,7 @@ impl Peers {
 impl State {
     /// Returns the latest report of `node`, however old, unless the node has since failed to respond.
     fn report_of(&self, node: u64) -> Option<&Report> {
-        let (_, report) = self.reports.get(&node)?;
-        report.as_ref()
+        self.probes.get(&node)?.report()
     }
 
     fn condition_of_self(&self, me: u64) -> Condition {

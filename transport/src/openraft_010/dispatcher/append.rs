@@ -7,7 +7,8 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use bytes::Bytes;
+use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
@@ -27,6 +28,35 @@ use crate::raft_common::wire::WireError;
 use crate::raft_limits::APPEND_COMMIT_WINDOW;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
 use crate::{Refusal, RefusalCode};
+
+/// The responses of one append stream, which end after the first unsuccessful one.
+struct Session<C: RaftTypeConfig, R> {
+    /// `None` once the session has ended.
+    replies: Option<R>,
+    /// The log ID that was acknowledged last.
+    matched: Option<LogIdOf<C>>,
+}
+
+impl<C, R> Session<C, R>
+where
+    C: RaftTypeConfig,
+    R: Stream<Item = Result<AppendReply<C>, Refusal>> + Unpin,
+{
+    /// Returns the next encoded response, or `None` if the session or its requests have ended.
+    async fn next_response(&mut self) -> Option<Result<Bytes, Refusal>> {
+        let replies = self.replies.as_mut()?;
+        let reply = replies.next().await?;
+
+        let reply = reply.and_then(|reply| check_order(reply, self.matched.as_ref()));
+        match &reply {
+            Ok(AppendReply::Matched(end) | AppendReply::MatchedWithDelay(end, _)) => {
+                self.matched = end.clone();
+            }
+            _ => self.replies = None,
+        }
+        Some(reply.and_then(|reply| reply.encode().map_err(internal)))
+    }
+}
 
 /// Replaces a false log conflict with a `Busy` error, and returns any other `reply` unchanged. A
 /// conflict is false if it is at `matched`, the log ID that this stream has just acknowledged.
@@ -96,25 +126,13 @@ where
             .buffered(SESSION_REQUESTS_MAX)
             .inspect_err(move |refusal| dispatcher.refusals.record(&refusal_context, refusal));
 
-        // The state holds the remaining replies and the log ID that was acknowledged last. It is
-        // `None` once the session has ended.
-        let initial_state = Some((replies, None));
-        Box::pin(stream::unfold(initial_state, move |state| async move {
-            let (mut replies, matched) = state?;
-            let reply = replies
-                .next()
-                .await?
-                .and_then(|reply| check_order(reply, matched.as_ref()));
-
-            let next_state = match &reply {
-                Ok(AppendReply::Matched(end) | AppendReply::MatchedWithDelay(end, _)) => {
-                    Some((replies, end.clone()))
-                }
-                // The session ends after the first unsuccessful response.
-                _ => None,
-            };
-            let encoded = reply.and_then(|reply| reply.encode().map_err(internal));
-            Some((encoded, next_state))
+        let session = Session {
+            replies: Some(replies),
+            matched: None,
+        };
+        Box::pin(stream::unfold(session, |mut session| async move {
+            let response = session.next_response().await?;
+            Some((response, session))
         }))
     }
 
