@@ -9,13 +9,15 @@ use quicraft_transport::{GroupId, Registration, TransportHandle};
 use crate::data::config::{PROBES, Timing};
 use crate::group::{Backlogs, Contradictions, Cycles, Outputs, Repairable, Retention, Services};
 use crate::lock::lock;
-use crate::node::group_table::{GroupTable, Hosted};
+use crate::node::group_table::{GroupTable, Hosted, Reservation};
 use crate::node::watch::{Event, Watcher};
 use crate::observation::compare::Findings;
 use crate::observation::peers::Peers;
 use crate::observation::timing::Probes;
 use crate::requests::forward::{Concerns, LeaderQueues, Origin};
-use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
+use crate::{
+    GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig, StartGroupError,
+};
 
 /// Looks up and stops the groups on this node, and emits their events.
 pub(crate) struct LocalGroups {
@@ -167,6 +169,21 @@ impl LocalGroups {
             .iter()
             .map(|group| group.name().clone())
             .collect()
+    }
+
+    /// Records that a group is running, unless the manager has begun to shut down.
+    pub(crate) fn add(
+        &self,
+        reservation: Reservation<'_>,
+        hosted: Hosted,
+        replica: Arc<dyn Repairable>,
+    ) -> Result<(), StartGroupError> {
+        let name = hosted.group.name().clone();
+        // The lock keeps a concurrent stop from removing the group between the two steps.
+        let mut repairable = lock(&self.repairable);
+        reservation.fill(hosted)?;
+        repairable.insert(name, replica);
+        Ok(())
     }
 
     /// Shuts down a group, and releases its name and ID.

@@ -336,13 +336,12 @@ impl RaftManager {
             group: operations,
             client: group.inner.client.clone(),
         };
-        if let Err(stopping) = reservation.fill(hosted) {
+        let repairable = Arc::clone(&group.inner.repairable);
+        if let Err(stopping) = local.add(reservation, hosted, repairable) {
             drop(group.shutdown().await);
             return Err(stopping);
         }
 
-        let repairable = Arc::clone(&group.inner.repairable);
-        lock(&local.repairable).insert(group.name().clone(), repairable);
         local.raise(Event::GroupOpened {
             group: group.name().clone(),
             id: group.id(),
