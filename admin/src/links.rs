@@ -182,7 +182,7 @@ fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
         bytes_received: link.received_bytes,
         avoids_batches: link.avoids_batches,
         avoids_ecn: link.avoids_ecn,
-        dialled_by: connected.then_some(dialler),
+        dialled_by: if connected { Some(dialler) } else { None },
         link_id: link.link_id.map(|id| format!("{id:032x}")),
         links: link.links,
         draining: link.draining,

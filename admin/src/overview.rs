@@ -479,7 +479,11 @@ impl NodeSeen {
                 .iter()
                 .filter(|group| is_member(view.node, group))
                 .count(),
-            links: report.is_some().then_some((links_up, links_needed)),
+            links: if report.is_some() {
+                Some((links_up, links_needed))
+            } else {
+                None
+            },
             memory: report.map(|report| report.host.process_memory),
             replicas: shards
                 .clone()

@@ -36,7 +36,8 @@ pub const SOCKET: &str = "admin.sock";
 /// has not sent a request is closed, so that idle clients cannot delay a probe.
 const CONNECTIONS_MAX: usize = 128;
 
-/// That limit while the server draws on the descriptors that are reserved for the log too.
+/// The connection limit while the server uses the reserved file descriptors, which the log also
+/// needs.
 const SCARCE_CONNECTIONS_MAX: usize = 8;
 
 /// The time within which a client must send its request.
@@ -208,7 +209,9 @@ fn poll_with_reserve<L: Listener>(
     // `with_reserve` needs the error outside the `Poll`.
     let attempt = with_reserve(|| match listener.poll_stream(cx) {
         Poll::Ready(Err(error)) => {
-            *is_scarce |= is_exhausted(&error);
+            if is_exhausted(&error) {
+                *is_scarce = true;
+            }
             Err(error)
         }
         polled => Ok(polled),

@@ -39,5 +39,5 @@ impl SocketPath {
 /// Returns a path with which this process can open `file` again, if the system has one.
 pub(crate) fn path_of(file: &File) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    path.exists().then_some(path)
+    if path.exists() { Some(path) } else { None }
 }

@@ -82,7 +82,8 @@ impl CertificateFacts {
     /// the 5 minutes of backdating, which would otherwise be added again by every renewal.
     pub fn lifetime(&self) -> Duration {
         let period = Duration::from_secs(self.not_after.saturating_sub(self.not_before));
-        // Another issuer's certificate may be too short to have been backdated.
+        // Another issuer's certificate may be too short to have been backdated, so keep at least
+        // half of the period.
         period.saturating_sub(CLOCK_SKEW).max(period / 2)
     }
 
@@ -118,7 +119,10 @@ impl CertificateFacts {
                     });
                 }
                 ParsedExtension::NameConstraints(constraints) => {
-                    for subtree in constraints.permitted_subtrees.iter().flatten() {
+                    let Some(subtrees) = &constraints.permitted_subtrees else {
+                        continue;
+                    };
+                    for subtree in subtrees {
                         if let GeneralName::DNSName(name) = subtree.base {
                             // Do not truncate: a cluster name may exceed the display limit.
                             permitted.push(name.escape_debug().to_string());

@@ -230,7 +230,8 @@ fn inherit_access(file: &File, target: &Path, audience: Audience) -> io::Result<
     }
 
     // If all users could access the old key, its mode is not worth keeping.
-    let was_exposed = audience == Audience::Owner && old.mode() & 0o007 != 0;
+    let was_open_to_all = old.mode() & 0o007 != 0;
+    let was_exposed = audience == Audience::Owner && was_open_to_all;
     let mask = if was_exposed { 0o700 } else { 0o777 };
     file.set_permissions(fs::Permissions::from_mode(old.mode() & mask))
 }

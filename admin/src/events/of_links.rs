@@ -38,7 +38,7 @@ impl Describer {
             self.described.clear();
         }
         let is_new = self.described.insert(failure);
-        is_new.then_some(told)
+        if is_new { Some(told) } else { None }
     }
 }
 

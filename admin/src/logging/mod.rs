@@ -101,8 +101,9 @@ fn install(default_filter: &str) -> NonBlocking {
         .with_writer(Prioritized(queue.clone()))
         .with_ansi(false);
     let subscriber = tracing_subscriber::registry().with(lines).with(filter);
+    let is_installed = subscriber.try_init().is_ok();
     // A panic that aborts the process leaves no time to write the queue.
-    if subscriber.try_init().is_ok() && cfg!(panic = "unwind") {
+    if is_installed && cfg!(panic = "unwind") {
         let queue = queue.clone();
         let previous = panic::take_hook();
         panic::set_hook(Box::new(move |info| {

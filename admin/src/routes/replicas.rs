@@ -28,7 +28,8 @@ pub(super) async fn set_factor(
     let Json(Factor { family, replicas }) = body?;
     let state = manager.cluster_state()?;
     // A factor cannot be removed, so do not record one for a misspelled name.
-    if state.groups.keys().all(|name| name.family() != family) {
+    let is_known = state.groups.keys().any(|name| name.family() == family);
+    if !is_known {
         let error = format!("the cluster has no groups named {family:?}");
         return Err(Refusal::new(StatusCode::NOT_FOUND, error));
     }

@@ -124,7 +124,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     loop {
         let leads = raft.current_leader().await == Some(me.get());
         if leads && !has_announced {
-            has_announced = raft.client_write(format!("node {me} leads")).await.is_ok();
+            let written = raft.client_write(format!("node {me} leads")).await;
+            has_announced = written.is_ok();
         }
         tokio::select! {
             () = tokio::time::sleep(Duration::from_secs(1)) => {}

@@ -370,14 +370,16 @@ fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     let temporary = folder.join(temporary_stamp());
     let text = toml::to_string(stamp)
         .map_err(|error| io_error("write", &path, io::Error::other(error)))?;
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)
-    };
-    write().map_err(failed("write", &path))?;
+    write_and_rename(&text, &temporary, &path).map_err(failed("write", &path))?;
     sync_folder(folder)
+}
+
+/// Writes `text` to the file `temporary`, syncs that file, and renames it to `path`.
+fn write_and_rename(text: &str, temporary: &Path, path: &Path) -> io::Result<()> {
+    let mut file = File::create(temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
 }
 
 /// Syncs a directory, so that files created or renamed in it survive a power failure.

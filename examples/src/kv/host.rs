@@ -242,8 +242,17 @@ impl KvHost {
         let is_linked = |node: u64| {
             NodeId::new(node).is_ok_and(|node| self.manager.transport().peer(node).is_linked())
         };
-        // `true` is greater than `false`, so this prefers a linked node.
-        let node = voters.iter().max_by_key(|&&node| is_linked(node))?;
+        // Choose the last linked voter, or the last voter if none is linked.
+        let mut last_linked = None;
+        for node in voters {
+            if is_linked(*node) {
+                last_linked = Some(node);
+            }
+        }
+        let node = match last_linked {
+            Some(node) => node,
+            None => voters.last()?,
+        };
         Some(state.nodes.get(node)?.record.data.clone())
     }
 
@@ -358,7 +367,8 @@ pub(super) fn cluster_spec(config: &Config, wanted: &ShardFamily) -> ClusterSpec
     let records = nodes.iter().map(|(&id, node)| node.record(id));
     let bootstrap_nodes = nodes.keys().cycle();
     let mut groups = Vec::new();
-    for ((id, name), &bootstrap_node) in (0..).zip(wanted.groups()).zip(bootstrap_nodes) {
+    let numbered_names = (0..).zip(wanted.groups());
+    for ((id, name), &bootstrap_node) in numbered_names.zip(bootstrap_nodes) {
         let group = NewGroup::new(name, nodes.keys().copied())
             .numbered(id)
             .bootstrapped_by(bootstrap_node);

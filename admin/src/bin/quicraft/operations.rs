@@ -109,7 +109,11 @@ pub(crate) async fn carry_out(session: &Session, request: Request<'_>) -> Result
     };
     let progress = |listed| {
         let operation = find_own(listed)?;
-        operation.is_running().then(|| operation.describe())
+        if operation.is_running() {
+            Some(operation.describe())
+        } else {
+            None
+        }
     };
 
     loop {

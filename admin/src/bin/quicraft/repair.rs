@@ -31,11 +31,13 @@ pub(crate) async fn run(
     )?;
     body["dry_run"] = false.into();
     // Only the deletions that the operator has just seen are permitted.
-    for group in plan["groups"].as_array().into_iter().flatten() {
-        if let Some(name) = group["group"].as_str()
-            && let Some(node) = group["failed"].as_u64()
-        {
-            body["delete"][name] = node.into();
+    if let Some(groups) = plan["groups"].as_array() {
+        for group in groups {
+            if let Some(name) = group["group"].as_str()
+                && let Some(node) = group["failed"].as_u64()
+            {
+                body["delete"][name] = node.into();
+            }
         }
     }
     let request = Request {

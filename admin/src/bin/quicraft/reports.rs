@@ -75,10 +75,18 @@ fn describe_member(member: &MemberSeen) -> String {
     }
 }
 
+/// Returns the elements of a JSON array. Any other value has no elements.
+fn elements(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(elements) => elements,
+        _ => &[],
+    }
+}
+
 fn event_row(event: &Value) -> [String; 4] {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let age_seconds = event["ago_ms"].as_u64().unwrap_or_default() / 1_000;
-    let groups = event["groups"].as_array().into_iter().flatten();
+    let groups = elements(&event["groups"]).iter();
     [
         format!("{age_seconds} s"),
         text(&event["weight"]),
@@ -89,11 +97,7 @@ fn event_row(event: &Value) -> [String; 4] {
 
 pub(crate) async fn events(session: &Session) -> Result<(), Failure> {
     let recent: Value = session.get("/admin/events").await?;
-    let rows = recent["events"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(event_row);
+    let rows = elements(&recent["events"]).iter().map(event_row);
     session.print(
         &recent["events"],
         &table(["AGE", "SEVERITY", "GROUPS", "EVENT"], rows),

@@ -64,11 +64,12 @@ pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: boo
     let activities = activities(overview, is_verbose);
     let source = paragraph(&describe_source(overview));
 
-    // The table of nodes has a blank line and a header, and may end with the number of nodes left
-    // out.
     let lines_max = if is_verbose { usize::MAX } else { LINES_MAX };
-    let fixed_lines = lines.len() + activities.len() + source.len() + 2;
+    // The table of nodes needs a blank line and a header.
+    let table_overhead = 2;
+    let fixed_lines = lines.len() + activities.len() + source.len() + table_overhead;
     let room = lines_max.saturating_sub(fixed_lines);
+    // The extra row counts the nodes that are left out.
     let node_rows_min = overview.nodes.len().min(NODES_SHOWN_MIN + 1);
     let findings = findings(
         &diagnosis.findings,
@@ -151,8 +152,9 @@ fn activities(overview: &Overview, is_verbose: bool) -> Vec<String> {
         }
         for line in &mut lines {
             if line.chars().count() > COLUMNS_MAX {
-                *line = line.chars().take(COLUMNS_MAX - 3).collect();
-                line.push_str("...");
+                let ellipsis = "...";
+                *line = line.chars().take(COLUMNS_MAX - ellipsis.len()).collect();
+                line.push_str(ellipsis);
             }
         }
     }
@@ -195,7 +197,7 @@ fn nodes(overview: &Overview, room: usize) -> Vec<String> {
     let mut nodes: Vec<_> = overview.nodes.iter().collect();
     let mut footer = None;
     if nodes.len() > room {
-        // The sort puts `false` first.
+        // Move the healthy nodes to the end, and keep one line for the footer.
         nodes.sort_by_key(|node| is_healthy(node));
         nodes.truncate(room.saturating_sub(1));
         nodes.sort_by_key(|node| node.node);

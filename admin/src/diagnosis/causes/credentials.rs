@@ -92,6 +92,7 @@ fn outdated_crl(overview: &Overview) -> Option<Cause> {
 /// Compares a CRL of `node` with its fullest version in `all_crls`. Returns `None` if both have the
 /// same revocations.
 fn compare_crl(node: u64, own: &CrlInUse, all_crls: &[(u64, &CrlInUse)]) -> Option<OutdatedCrl> {
+    // The fullest version has the most revocations. The newest one wins a tie.
     let &(peer, fullest) = all_crls
         .iter()
         .filter(|(_, crl)| crl.scope_hash == own.scope_hash)
@@ -99,7 +100,8 @@ fn compare_crl(node: u64, own: &CrlInUse, all_crls: &[(u64, &CrlInUse)]) -> Opti
     if own.revoked_hash == fullest.revoked_hash {
         return None;
     }
-    let revoked = count(own.revoked.try_into().ok()?, "certificate", "certificates");
+    let revoked_count: usize = own.revoked.try_into().ok()?;
+    let revoked = count(revoked_count, "certificate", "certificates");
     let detail = format!(
         "node {node}: the list revokes {revoked}, but not all {} that node {peer} knows of",
         fullest.revoked

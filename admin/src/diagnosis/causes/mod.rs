@@ -151,7 +151,7 @@ fn earlier_concerns(overview: &Overview) -> impl Iterator<Item = Cause> {
 
 /// Returns whether a group would be served if all nodes responded.
 fn needs_silent_nodes(overview: &Overview, verdict: &GroupVerdict) -> bool {
-    let is_silent = |id| overview.responding_nodes().all(|node| node.node != id);
+    let is_silent = |id| !overview.responding_nodes().any(|node| node.node == id);
     revived(verdict, is_silent).is_served()
 }
 
@@ -172,11 +172,11 @@ fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> 
         }
         return Some(Effect::Degraded);
     }
-    let is_changing = overview
+    let has_member_change = overview
         .operations
         .iter()
-        .any(|operation| operation.changes_members)
-        || overview.rebalancing.moves.contains_key(&group.name);
+        .any(|operation| operation.changes_members);
+    let is_changing = has_member_change || overview.rebalancing.moves.contains_key(&group.name);
     if !group.settled && !is_changing {
         return Some(Effect::Unsettled);
     }
@@ -190,10 +190,8 @@ fn default_cause(
     verdict: &GroupVerdict,
     effect: Effect,
 ) -> (&'static str, &'static str) {
-    let has_removed_voter = verdict
-        .voters
-        .iter()
-        .any(|voter| overview.nodes.iter().all(|node| node.node != voter.node));
+    let is_listed = |id: u64| overview.nodes.iter().any(|node| node.node == id);
+    let has_removed_voter = verdict.voters.iter().any(|voter| !is_listed(voter.node));
     match effect {
         Effect::Unused => (
             "the application no longer declares some shards",

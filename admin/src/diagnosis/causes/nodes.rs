@@ -103,7 +103,10 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
             .nodes
             .iter()
             .filter(|node| ids.contains(&node.node))
-            .filter_map(|node| Some(format!("node {}: {}", node.node, node.silent.as_ref()?)))
+            .filter_map(|node| {
+                let reason = node.silent.as_ref()?;
+                Some(format!("node {}: {reason}", node.node))
+            })
             .collect();
         let cause = silence
             .explain(overview, &ids)
@@ -258,7 +261,10 @@ fn symptom_cause(
     let (mut cause, effect) = if kind == Some(SymptomKind::Restored) {
         (restored(&ids, outage), Effect::Unwell)
     } else {
-        let first_detail = detailed.first().map_or("", |report| &report.symptom.detail);
+        let first_detail = match detailed.first() {
+            Some(report) => report.symptom.detail.as_str(),
+            None => "",
+        };
         explain(kind, &ids, ReportedError(first_detail))
     };
 
@@ -299,7 +305,8 @@ fn refuses_data(group: &GroupSeen, kind: Option<SymptomKind>, ids: &BTreeSet<u64
             .collect(),
         _ => return false,
     };
-    verdict.is_served() && !verdict.can_commit_without(&|node| full_nodes.contains(&node))
+    let is_full = |node: u64| full_nodes.contains(&node);
+    verdict.is_served() && !verdict.can_commit_without(&is_full)
 }
 
 fn restored(ids: &BTreeSet<u64>, outage: &Outage<'_>) -> Cause {

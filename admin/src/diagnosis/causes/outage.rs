@@ -122,7 +122,10 @@ impl<'a> Outage<'a> {
             let is_outdated = node
                 .refused_handshake()
                 .is_some_and(|refusal| refusal.kind == RefusalKind::PeerIsStale);
-            if is_outdated && !nodes.contains(&node.node) && self.doubtful.contains(&node.node) {
+            if !is_outdated || nodes.contains(&node.node) {
+                continue;
+            }
+            if self.doubtful.contains(&node.node) {
                 outage.doubtful.remove(&node.node);
                 outage.returning.insert(node.node);
             }

@@ -73,7 +73,10 @@ impl Warning {
         let reports: Vec<_> = overview
             .nodes
             .iter()
-            .filter_map(|node| Some((node.node, &node.symptom(self.kind)?.detail)))
+            .filter_map(|node| {
+                let symptom = node.symptom(self.kind)?;
+                Some((node.node, &symptom.detail))
+            })
             .collect();
         let (_, first_detail) = reports.first()?;
         let ids = reports.iter().map(|(node, _)| *node).collect();

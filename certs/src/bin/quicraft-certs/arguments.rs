@@ -129,6 +129,7 @@ fn no_command(help: &str) -> String {
         .lines()
         .find_map(|line| line.trim().strip_prefix("Usage: "))
         .unwrap_or("quicraft-certs");
+    // The words that the user has typed come before the first placeholder, such as `[OPTIONS]`.
     let typed = usage.split(" [").next().unwrap_or(usage);
     format!("a subcommand is required; run `{typed} --help` to list them")
 }

@@ -6,6 +6,12 @@ use quicraft_certs::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+/// The number of seconds in a minute.
+const MINUTE: u64 = 60;
+
+/// The number of seconds in an hour.
+const HOUR: u64 = 60 * MINUTE;
+
 /// The number of seconds in a day.
 pub(crate) const DAY: u64 = 24 * 60 * 60;
 
@@ -34,11 +40,14 @@ pub(crate) fn distance(from: u64, to: u64) -> String {
     if seconds == 0 {
         return "now".to_owned();
     }
-    let (number, unit) = match seconds {
-        0..120 => (seconds, "second"),
-        120..7_200 => (seconds / 60, "minute"),
-        7_200..172_800 => (seconds / 3_600, "hour"),
-        _ => (seconds / DAY, "day"),
+    let (number, unit) = if seconds < 2 * MINUTE {
+        (seconds, "second")
+    } else if seconds < 2 * HOUR {
+        (seconds / MINUTE, "minute")
+    } else if seconds < 2 * DAY {
+        (seconds / HOUR, "hour")
+    } else {
+        (seconds / DAY, "day")
     };
     let plural = if number == 1 { "" } else { "s" };
     if to >= from {

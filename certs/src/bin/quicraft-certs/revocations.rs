@@ -80,6 +80,7 @@ impl Revocations {
                 continue;
             }
 
+            // A certificate is backdated by `CLOCK_SKEW` when it is issued.
             let issued = entry.not_before.saturating_add(CLOCK_SKEW);
             let node_revoked = self.record.revoked_nodes.get(&entry.node);
             if node_revoked.is_some_and(|time| issued <= *time) {
@@ -132,10 +133,10 @@ impl Revocations {
     fn extend_to_keys(&mut self) {
         let keys = revoked_keys(&self.record.certificates);
         for entry in &mut self.record.certificates {
-            if entry.revoked.is_none()
-                && keys.contains(&entry.key_hash)
-                && !self.spared.contains(&entry.serial)
-            {
+            if entry.revoked.is_some() {
+                continue;
+            }
+            if keys.contains(&entry.key_hash) && !self.spared.contains(&entry.serial) {
                 entry.revoked = Some(self.now);
                 self.implied.insert(entry.serial.clone());
             }
@@ -160,7 +161,8 @@ impl Revocations {
         }
         for Located { path, entry } in &self.recovered {
             let recorded = self.record.find(&entry.serial);
-            if !recorded.is_some_and(|entry| entry.is_valid(self.now)) {
+            let is_valid = recorded.is_some_and(|recorded| recorded.is_valid(self.now));
+            if !is_valid {
                 continue;
             }
             let mut change = format!("recorded {entry} from {}", path.display());

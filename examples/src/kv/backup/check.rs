@@ -17,7 +17,11 @@ pub(super) fn snapshots() -> impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result
         // An export has no snapshot of a group whose log is complete.
         let length = progress.group.snapshot_bytes;
         if progress.bytes == 0 {
-            check = (length > 0).then(|| SnapshotCheck::new(length, damage.clone()));
+            check = if length > 0 {
+                Some(SnapshotCheck::new(length, damage.clone()))
+            } else {
+                None
+            };
         }
         if let Some(check) = &mut check {
             check.update(chunk);

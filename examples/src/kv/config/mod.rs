@@ -33,6 +33,9 @@ pub use self::settings::Settings;
 /// practical cluster is much smaller.
 const NODES: usize = 64;
 
+/// The number of bytes in a mebibyte.
+const MIB: u64 = 1024 * 1024;
+
 /// The paths of this node's credential files. Validation does not open them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -201,7 +204,7 @@ impl Config {
                     .unwrap_or(false),
             },
             request_timeout: Duration::from_millis(request_timeout),
-            cache_bytes: usize::try_from(cache.saturating_mul(1024 * 1024)).unwrap_or(usize::MAX),
+            cache_bytes: usize::try_from(cache.saturating_mul(MIB)).unwrap_or(usize::MAX),
             cluster,
             node,
             listen,
@@ -271,13 +274,14 @@ fn disk_reserve(settings: &Settings) -> Result<Option<u64>, ConfigError> {
     if settings.disk_reserve_mib.is_none() {
         return Ok(None);
     }
+    let mib_max = 1 << 30;
     let mib = ranged(
         "disk-reserve-mib",
         settings.disk_reserve_mib,
         0,
-        0..=1 << 30,
+        0..=mib_max,
     )?;
-    Ok(Some(mib << 20))
+    Ok(Some(mib * MIB))
 }
 
 fn disk_deadline(settings: &Settings) -> Result<Duration, ConfigError> {
@@ -386,7 +390,7 @@ fn parse_peer(peer: &str) -> Result<(u64, KvNode), ConfigError> {
 }
 
 fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
-    let day = 24 * 60 * 60 * 1000;
+    let day_ms = 24 * 60 * 60 * 1000;
     let adaptive = settings.heartbeat_ms.is_none()
         && settings.election_min_ms.is_none()
         && settings.election_max_ms.is_none();
@@ -413,19 +417,19 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         "heartbeat-ms",
         settings.heartbeat_ms,
         defaults.heartbeat_interval,
-        1..=day,
+        1..=day_ms,
     )?;
     let min = ranged(
         "election-min-ms",
         settings.election_min_ms,
         defaults.election_timeout_min,
-        1..=day,
+        1..=day_ms,
     )?;
     let max = ranged(
         "election-max-ms",
         settings.election_max_ms,
         defaults.election_timeout_max,
-        1..=day,
+        1..=day_ms,
     )?;
     if heartbeat >= min || min >= max {
         return Err(ConfigError::Times {
@@ -434,7 +438,7 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
             max,
         });
     }
-    let entries = 1_000_000_000;
+    let entries_max = 1_000_000_000;
     Ok(RaftTimes {
         adaptive,
         failure_timeout_min: Duration::from_millis(failure),
@@ -446,8 +450,8 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
             "snapshot-every",
             settings.snapshot_every,
             20_000,
-            1..=entries,
+            1..=entries_max,
         )?,
-        keep_entries: ranged("keep-entries", settings.keep_entries, 1000, 0..=entries)?,
+        keep_entries: ranged("keep-entries", settings.keep_entries, 1000, 0..=entries_max)?,
     })
 }

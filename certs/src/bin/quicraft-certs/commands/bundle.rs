@@ -247,7 +247,7 @@ fn expect_revocations_kept(
 }
 
 /// Returns the serial numbers that `authority` revokes in `lists`. Like a node, this uses only the
-/// CA's newest CRL.
+/// CA's newest CRL: the one that was issued last, or has the higher number if the times are equal.
 fn revoked_by(
     authority: &CertificateDer<'_>,
     lists: &[CertificateRevocationListDer<'_>],

@@ -84,7 +84,7 @@ impl Doctor {
             severity,
             what,
             remedy,
-        } in findings.0
+        } in findings.list
         {
             if severity == Severity::Error {
                 errors += 1;
@@ -174,11 +174,13 @@ struct Finding {
 
 /// The problems, in the order in which they were found.
 #[derive(Default)]
-struct Findings(Vec<Finding>);
+struct Findings {
+    list: Vec<Finding>,
+}
 
 impl Findings {
     fn error(&mut self, what: impl Into<String>, remedy: impl Into<String>) {
-        self.0.push(Finding {
+        self.list.push(Finding {
             severity: Severity::Error,
             what: what.into(),
             remedy: remedy.into(),
@@ -186,7 +188,7 @@ impl Findings {
     }
 
     fn warning(&mut self, what: impl Into<String>, remedy: impl Into<String>) {
-        self.0.push(Finding {
+        self.list.push(Finding {
             severity: Severity::Warning,
             what: what.into(),
             remedy: remedy.into(),
@@ -252,7 +254,10 @@ impl<'a> Inspection<'a> {
             let path = folder.join(name);
             let shown = path.display();
             if let Some(staged) = name.strip_suffix(StagedFiles::SUFFIX) {
-                let target = staged.rsplit_once('.').map_or(staged, |(target, _)| target);
+                let target = match staged.rsplit_once('.') {
+                    Some((target, _random_part)) => target,
+                    None => staged,
+                };
                 findings.warning(
                     format!("{shown} was left by a command that did not finish"),
                     format!(
@@ -336,7 +341,8 @@ impl<'a> Inspection<'a> {
         }
         for (authority, der) in &self.authorities {
             let has_list = self.lists.iter().any(|list| is_crl_of(list, der));
-            if authority.not_after >= self.now && !has_list {
+            let has_expired = authority.not_after < self.now;
+            if !has_expired && !has_list {
                 findings.warning(
                     format!(
                         "{} has no CRL for the CA {}, so the node refuses all certificates from \

@@ -59,9 +59,11 @@ impl Init {
                 .collect(),
         };
         let mut created = Created::default();
-        created
-            .create(&parent, &layout)
-            .and_then(|()| layout.fill(&self.cluster))
+        if let Err(failure) = created.create(&parent, &layout) {
+            return Err(created.remove_after(failure));
+        }
+        layout
+            .fill(&self.cluster)
             .map_err(|failure| created.remove_after(failure))
     }
 }

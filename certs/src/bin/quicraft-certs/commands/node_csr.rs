@@ -75,9 +75,9 @@ impl Csr {
     fn expect_no_key_in_use(&self) -> Result<(), Failure> {
         let key = key_file(&self.out, self.node.id);
         let certificate = certificate_file(&self.out, self.node.id);
-        let fits = first_certificate(&certificate)
+        let is_in_use = first_certificate(&certificate)
             .is_ok_and(|(_, facts)| key_hash(&key) == Some(facts.key_hash));
-        if !fits {
+        if !is_in_use {
             return Ok(());
         }
         let what = format!(

@@ -52,13 +52,15 @@ impl Refresh {
             .map(|directory| import(open, directory, report))
             .collect();
 
-        // The advice of the single steps does not apply, because this command follows it.
+        // Discard the report of this step. It advises copying the CRL, which this command does itself.
         let crl = self.list.write(open, &target, &mut Report::done())?;
         let mut renewed = Vec::new();
         for (directory, crl_file) in self.directories.iter().zip(crl_files) {
             let name = directory.display();
-            let refreshed = crl_file
-                .and_then(|file| refresh(open, directory, &file, &crl, self.cert_days, report));
+            let refreshed = match crl_file {
+                Ok(file) => refresh(open, directory, &file, &crl, self.cert_days, report),
+                Err(failure) => Err(failure),
+            };
             match refreshed {
                 Ok(Refreshed::Crl) => report.line(format!("{name}: new CRL")),
                 Ok(Refreshed::CrlAndCertificate) => {

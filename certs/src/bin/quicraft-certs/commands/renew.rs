@@ -76,7 +76,8 @@ impl Renewal {
 
         let folder = folder_of(&self.cert);
         open.import_certificates(Found::at(&self.cert, &open.authority));
-        open.import_from_folders(&[folder, self.out.as_deref().unwrap_or(folder)], report);
+        let out_folder = self.out.as_deref().unwrap_or(folder);
+        open.import_from_folders(&[folder, out_folder], report);
         if let Some(entry) = open.record().find(&serial.to_string())
             && entry.revoked.is_some()
         {

@@ -212,7 +212,10 @@ fn valid_at_other_cas(revoked: &Revoked, node: Option<u64>, open: &OpenAuthority
         .collect();
     open.other_cas
         .valid(open.authority.now().as_secs())
-        .filter(|other| Some(other.entry.node) == node || keys.contains(&other.entry.key_hash))
+        .filter(|other| {
+            let is_of_node = node == Some(other.entry.node);
+            is_of_node || keys.contains(&other.entry.key_hash)
+        })
         .map(|Located { path, entry }| {
             format!(
                 "{entry} in {} is from another CA and may still be valid; if nodes trust that CA, \
