@@ -131,19 +131,20 @@ impl Default for Roster {
 impl Roster {
     /// Creates an empty roster that admits only listed nodes.
     pub fn closed() -> Self {
-        Self::with_policy(false)
+        Self {
+            nodes: watch::Sender::default(),
+            open: false,
+        }
     }
 
     /// Creates an empty roster that admits every node with a valid cluster certificate, unless the
     /// node was removed or is suspended. Use this if the application keeps addresses in openraft's
     /// `Node` and excludes nodes by revoking their certificates.
     pub fn open() -> Self {
-        Self::with_policy(true)
-    }
-
-    fn with_policy(open: bool) -> Self {
-        let nodes = watch::Sender::default();
-        Self { nodes, open }
+        Self {
+            nodes: watch::Sender::default(),
+            open: true,
+        }
     }
 
     /// Adds a node or replaces its entry, including its pin.
@@ -367,7 +368,8 @@ impl Roster {
         let mut changes = self.changes();
         let has_moved = |nodes: &Nodes| {
             let entry = member(nodes, node);
-            entry.and_then(|entry| entry.addresses.first()) != first
+            let current_first = entry.and_then(|entry| entry.addresses.first());
+            current_first != first
         };
         // This fails only if the roster has been dropped.
         drop(changes.wait_for(has_moved).await);
@@ -389,7 +391,8 @@ fn check_update(nodes: &Nodes, node: NodeId, count: usize) -> Result<(), RosterE
         });
     }
     // Removed nodes are remembered forever and do not count towards the limit.
-    if is_new && nodes.values().flatten().count() >= PEERS_MAX {
+    let listed_nodes = nodes.values().filter(|listed| listed.is_some());
+    if is_new && listed_nodes.count() >= PEERS_MAX {
         return Err(RosterError::Full {
             node,
             limit: PEERS_MAX,
@@ -468,10 +471,11 @@ impl Listed {
             let oldest = known
                 .iter()
                 .rposition(|address| !addresses.contains(address));
-            match oldest {
-                Some(index) if index >= self.explicit => known.remove(index),
-                _ => known.remove(capacity),
+            let evicted = match oldest {
+                Some(index) if index >= self.explicit => index,
+                _ => capacity,
             };
+            known.remove(evicted);
         }
     }
 

@@ -65,7 +65,11 @@ impl TaskOwner {
         Self(Arc::new(Shared {
             runtime,
             failure: OnceLock::new(),
-            drills: HAS_DRILLS.get().then(Mutex::default),
+            drills: if HAS_DRILLS.get() {
+                Some(Mutex::default())
+            } else {
+                None
+            },
         }))
     }
 
@@ -128,7 +132,8 @@ impl TaskOwner {
             return false;
         };
         for drill in drills.extract_if(.., |drill| name_of(drill.type_name) == name) {
-            if drill.trigger.send(()).is_ok() {
+            let was_running = drill.trigger.send(()).is_ok();
+            if was_running {
                 return true;
             }
         }

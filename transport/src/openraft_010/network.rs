@@ -157,7 +157,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         }
 
         // With a fixed mapping, the peer can derive this node's Raft ID from its certificate.
-        let derivable_id = self.client.ids.is_fixed().then_some(&ends.own);
+        let derivable_id = if self.client.ids.is_fixed() {
+            Some(&ends.own)
+        } else {
+            None
+        };
         // A follower commits only the entries that it knows to match the leader's.
         let committed = request
             .leader_commit

@@ -146,9 +146,11 @@ impl<I, S> Client<I, S> {
             .filter(|id| *id != handle.node_id());
         if let Some(peer) = peer_id
             && !addresses.is_empty()
-            && let Err(error) = handle.roster().remember(peer, addresses.clone())
         {
-            tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
+            let remembered = handle.roster().remember(peer, addresses.clone());
+            if let Err(error) = remembered {
+                tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
+            }
         }
 
         let peer = peer_id.map(|id| handle.peer(id));

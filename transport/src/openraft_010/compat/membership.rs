@@ -47,7 +47,10 @@ impl<C: RaftTypeConfig> StandardMembership<C> {
     pub fn check() -> Option<Self> {
         let actual = TypeId::of::<(Stored<C>, Edit<C>)>();
         let standard = TypeId::of::<(Standard<C>, StandardEdit<C>)>();
-        (actual == standard).then_some(Self(PhantomData))
+        if actual != standard {
+            return None;
+        }
+        Some(Self(PhantomData))
     }
 
     /// Casts `membership` to openraft's own `Membership` type.

@@ -95,10 +95,11 @@ where
 
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
+    let has_renewed_lease = followed == vote && renewed >= Some(received);
+    if !has_renewed_lease {
+        return false;
+    }
     // The metrics contain the vote that has been flushed. A log that ends before `prev` has lost
     // entries, and the leader must learn that from openraft's own response.
-    followed == vote
-        && renewed >= Some(received)
-        && metrics.vote == vote
-        && metrics.last_log_index >= prev.index()
+    metrics.vote == vote && metrics.last_log_index >= prev.index()
 }

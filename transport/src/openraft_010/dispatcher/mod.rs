@@ -269,14 +269,16 @@ where
         self.check_leader(context, &request.vote)?;
         self.check_storage()?;
 
-        let applied = {
+        let mut applied = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             request.is_applied(&metrics.vote, &metrics.last_applied)
         };
         // The leader counts this response as an acknowledgement, which confirms reads and extends
         // its lease. The metrics may be outdated, and reading them grants no lease.
-        let applied = applied && self.accepts_leader(request.vote.clone()).await?;
+        if applied {
+            applied = self.accepts_leader(request.vote.clone()).await?;
+        }
         self.dispatcher.offer(context, request, applied).await
     }
 

@@ -92,8 +92,8 @@ async fn handle_frame(
     body: Bytes,
 ) -> Result<Bytes, Refusal> {
     let window = heartbeats.window;
-    let peer = context.from.node();
-    let unanswered = heartbeats.with_peer(peer, |peer| Arc::clone(&peer.unanswered));
+    let peer_id = context.from.node();
+    let unanswered = heartbeats.with_peer(peer_id, |peer| Arc::clone(&peer.unanswered));
     let (number, rest) = beats::number(&body).map_err(undecodable)?;
     let received = beats::heartbeats(rest).map_err(undecodable)?;
 
@@ -123,7 +123,7 @@ async fn handle_frame(
         return Ok(reply);
     }
 
-    let peer = local.peer(peer);
+    let peer = local.peer(peer_id);
     let deadline = context.deadline;
     let send_late_responses = async move {
         while !responses.is_empty() {

@@ -249,7 +249,8 @@ pub(super) async fn send_frames<F>(
         );
         let free_slots = HEARTBEATS_PER_FRAME_MAX - gathered.len();
         // Heartbeats for reads are batched only while another frame is in flight.
-        let is_urgent = free_slots == 0 || (is_read_waiting && calls.is_empty());
+        let is_read_urgent = is_read_waiting && calls.is_empty();
+        let is_urgent = free_slots == 0 || is_read_urgent;
         let can_send = !gathered.is_empty() && calls.len() < HEARTBEAT_FRAMES_MAX;
         let frame_due = async {
             // Skip the timer if the frame is already due, because a timer adds up to a millisecond.
@@ -299,6 +300,7 @@ pub(super) struct SentFrames(Mutex<BTreeMap<u64, SentFrame>>);
 
 #[derive(Debug)]
 struct SentFrame {
+    /// The caller of each heartbeat in the frame, or `None` once it has received its response.
     waiting: Vec<Option<oneshot::Sender<Outcome>>>,
     /// The latest deadline of any heartbeat in the frame.
     deadline: Instant,
@@ -344,7 +346,8 @@ impl SentFrames {
         let Some(frame) = lock(&self.0).remove(&number) else {
             return;
         };
-        for waiting in frame.waiting.into_iter().flatten() {
+        let unanswered = frame.waiting.into_iter().flatten();
+        for waiting in unanswered {
             drop(waiting.send(failure.clone()));
         }
     }

@@ -63,6 +63,7 @@ pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
 /// The values follow a golden-ratio sequence. For any run of consecutive positions, the largest gap
 /// between neighbouring values is less than three times the mean gap.
 fn spread_evenly(limit: u64, position: u64) -> u64 {
+    // 2^64 divided by the golden ratio. `fraction` is also in units of 2^-64.
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     let fraction = position.wrapping_mul(GOLDEN);
     let product = u128::from(limit) * u128::from(fraction);

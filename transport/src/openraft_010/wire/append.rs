@@ -156,7 +156,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
 
             // The first entry stays in the frame even if it exceeds the frame limit.
             let is_full = body.len() > self.limits.frame_bytes;
-            if (is_full && count > 0) || count == self.entries_max {
+            let needs_next_frame = is_full && count > 0;
+            if needs_next_frame || count == self.entries_max {
                 debug_assert!(count > 0, "an entry is carried over from an empty frame");
                 self.carried = Some((log_id, body.split_off(start)));
                 break;
@@ -322,7 +323,8 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     ) -> Result<AppendOutcome<C>, WireError> {
         let (conflict_at, hint) = match self {
             Self::Matched(log_id) | Self::MatchedWithDelay(log_id, _) => {
-                if !(prev..=last).contains(&log_id.as_ref()) {
+                let sent_range = prev..=last;
+                if !sent_range.contains(&log_id.as_ref()) {
                     return Err(WireError::Implausible(
                         "an acknowledgement of unsent entries",
                     ));

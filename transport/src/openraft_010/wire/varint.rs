@@ -33,7 +33,8 @@ pub(crate) fn take(bytes: &mut &[u8]) -> Result<u64, WireError> {
         let bits = u64::from(byte & 0x7f);
         let shift = 7 * index;
         let shifted = bits << shift;
-        if shifted >> shift != bits {
+        let has_lost_bits = (shifted >> shift) != bits;
+        if has_lost_bits {
             return Err(WireError::Malformed("varint exceeds 64 bits"));
         }
         number |= shifted;

@@ -184,6 +184,7 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
             let words = [one.to_le_bytes(), other.to_le_bytes()];
             return self.sip_hash(words.as_flattened());
         }
+        // Multiply the seeded values, and fold the two halves of the product into one word.
         let product = (one ^ self.seeds[0]) as u128 * (other ^ self.seeds[1]) as u128;
         (product as u64) ^ ((product >> 64) as u64)
     }
@@ -223,7 +224,10 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
         for &[one, other] in pairs {
             hash = self.mix(hash ^ u64::from_le_bytes(one), u64::from_le_bytes(other));
         }
-        let odd_word = odd.first().map_or(0, |&word| u64::from_le_bytes(word));
+        let odd_word = match odd.first() {
+            Some(&word) => u64::from_le_bytes(word),
+            None => 0,
+        };
         let partial_word = rest
             .iter()
             .fold(0, |word, &byte| (word << 8) | u64::from(byte));

@@ -41,7 +41,8 @@ impl ValueEncoder {
         if self.packs_lists {
             let start = into.len();
             let original = digest(value, usize::MAX)?;
-            if let Some(size) = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into)
+            let written = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into);
+            if let Some(size) = written
                 && decode_entry_value::<T>(self.form, &into[start..])
                     .is_ok_and(|decoded| has_digest(&decoded, original))
             {

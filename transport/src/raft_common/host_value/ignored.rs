@@ -33,6 +33,13 @@ struct Loss {
     depth: usize,
 }
 
+/// What the fields with one name have gained, which is the opposite of a [`Loss`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Gain {
+    count: i64,
+    data: i64,
+}
+
 /// Checks that `kept` has the data of every field in `stored`, under the same name or a new one.
 pub(super) fn check(
     stored: &[u8],
@@ -64,9 +71,18 @@ pub(super) fn check(
     let gains: BTreeSet<_> = losses
         .values()
         .filter(|loss| loss.count < 0)
-        .map(|loss| (-loss.count, loss.data.wrapping_neg()))
+        .map(|loss| Gain {
+            count: -loss.count,
+            data: loss.data.wrapping_neg(),
+        })
         .collect();
-    losses.retain(|_, loss| loss.count > 0 && !gains.contains(&(loss.count, loss.data)));
+    losses.retain(|_, loss| {
+        let gain_if_renamed = Gain {
+            count: loss.count,
+            data: loss.data,
+        };
+        loss.count > 0 && !gains.contains(&gain_if_renamed)
+    });
 
     // Deeper names may be the keys of a map, which are the application's data.
     match losses.iter().min_by_key(|(_, loss)| loss.depth) {
@@ -138,6 +154,7 @@ impl<'a> Reader<'a> {
                 }
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
+                // The length is data too, even if all elements are empty.
                 data = elements as u64;
                 for _ in 0..elements {
                     data = data.wrapping_add(self.value(depth + 1, visit)?.data);
@@ -159,8 +176,10 @@ impl<'a> Reader<'a> {
     /// Reads one entry of a map, and returns the digest of its data.
     fn entry(&mut self, depth: usize, visit: &mut dyn FnMut(Field<'a>)) -> Result<u64, ShapeError> {
         let Some(name) = self.value(depth, visit)?.text else {
-            // Only a map has such keys, so the entry itself is data.
-            return Ok(self.value(depth, visit)?.data.wrapping_add(1));
+            // A key that is not a string belongs to a map rather than a struct. Adding 1 makes the
+            // entry count as data even if its value is empty.
+            let value = self.value(depth, visit)?;
+            return Ok(value.data.wrapping_add(1));
         };
         if str::from_utf8(name).is_ok_and(self.may_ignore) {
             // Skip the value without visiting the fields in it.

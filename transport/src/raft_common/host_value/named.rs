@@ -78,7 +78,9 @@ pub(crate) fn size_up_to<T: Serialize + ?Sized>(
 ) -> Result<usize, CodecError> {
     let count = |bytes_mode| {
         let mut counted = Counted { size: 0, limit };
-        match write(value, bytes_mode, &mut counted) {
+        let written = write(value, bytes_mode, &mut counted);
+        // Above the limit, `Counted` fails on purpose, to stop the serializer.
+        match written {
             Err(error) if counted.size <= limit => Err(error),
             _ => Ok(counted.size),
         }

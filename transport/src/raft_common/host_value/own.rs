@@ -93,10 +93,12 @@ impl<'a> Reader<'a> {
             }
             Marker::FixNeg(value) => Token::Signed(value.into()),
             Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => {
-                let sign_extension = if data[0] < 0x80 { 0 } else { u64::MAX };
+                let is_negative = data[0].cast_signed() < 0;
+                let sign_extension = if is_negative { u64::MAX } else { 0 };
                 Token::Signed(big_endian(data, sign_extension).cast_signed())
             }
             Marker::F32 => {
+                // The four bytes of the `f32` are the low half of the `u64`.
                 let [_, _, _, _, bits @ ..] = big_endian(data, 0).to_be_bytes();
                 Token::Float(f32::from_be_bytes(bits).into())
             }

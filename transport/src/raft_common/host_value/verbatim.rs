@@ -30,7 +30,8 @@ impl Verbatim<'_> {
         INPUT.with_borrow(|input| {
             let outer = input.as_ptr_range();
             let inner = self.0.as_ptr_range();
-            if outer.start <= inner.start && inner.end <= outer.end {
+            let is_part_of_input = outer.start <= inner.start && inner.end <= outer.end;
+            if is_part_of_input {
                 input.slice_ref(self.0)
             } else {
                 Bytes::copy_from_slice(self.0)

@@ -84,10 +84,11 @@ impl LeaderLog {
         } else {
             self.encoding_of(encoder, index)
         };
-        if let Some(encoding) = known
-            && let Some(size) = encoder.write_entry_as(encoding, value, bytes_max, into)
-        {
-            return Ok(size);
+        if let Some(encoding) = known {
+            let written = encoder.write_entry_as(encoding, value, bytes_max, into);
+            if let Some(size) = written {
+                return Ok(size);
+            }
         }
 
         let (size, encoding) = encoder.choose_for_entry(value, bytes_max, into)?;

@@ -375,7 +375,12 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         }
 
         kept.stop_expiry_task_if_empty();
-        kept.expiry_task.is_some().then_some(expires_at)
+        let keeps_running = kept.expiry_task.is_some();
+        if keeps_running {
+            Some(expires_at)
+        } else {
+            None
+        }
     }
 
     /// Returns the value in `result`, or logs the error as a warning and returns `None`. Such an

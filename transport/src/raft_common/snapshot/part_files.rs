@@ -183,7 +183,8 @@ fn open_locked(path: &Path) -> io::Result<Opened> {
     let Some(file) = ignore_not_found(read_and_write().open(path))? else {
         return Ok(Opened::Missing);
     };
-    if lock(&file)? {
+    let has_lock = lock(&file)?;
+    if has_lock {
         Ok(Opened::Locked(file))
     } else {
         Ok(Opened::InUse)
@@ -229,7 +230,9 @@ pub(super) fn remove_stale(directory: &Path) -> io::Result<usize> {
 }
 
 fn is_part_file(name: &Path) -> bool {
-    let extension = name.extension();
-    extension.is_some_and(|extension| extension == BYTES || extension == MARKS)
-        && name.to_str().is_some_and(|name| name.starts_with(PREFIX))
+    let Some(extension) = name.extension() else {
+        return false;
+    };
+    let has_part_extension = extension == BYTES || extension == MARKS;
+    has_part_extension && name.to_str().is_some_and(|name| name.starts_with(PREFIX))
 }

@@ -50,8 +50,10 @@ impl<'a> Writer<'a> {
     fn header(&mut self, kind: Kind, length: usize) -> Result<(), Error> {
         let length = u32::try_from(length).map_err(|_| Error::custom("the value is too long"))?;
         let bytes = length.to_be_bytes();
+        let low_byte = bytes[3];
+        // `width` is the number of length bytes that follow the marker.
         let (marker, width) = match (kind, length) {
-            (Kind::Str, ..32) => (Marker::FixStr(bytes[3]), 0),
+            (Kind::Str, ..32) => (Marker::FixStr(low_byte), 0),
             (Kind::Str, ..0x100) => (Marker::Str8, 1),
             (Kind::Str, ..0x1_0000) => (Marker::Str16, 2),
             (Kind::Str, _) => (Marker::Str32, 4),
@@ -61,10 +63,10 @@ impl<'a> Writer<'a> {
             (Kind::List, ..0x100) => (Marker::Ext8, 1),
             (Kind::List, ..0x1_0000) => (Marker::Ext16, 2),
             (Kind::List, _) => (Marker::Ext32, 4),
-            (Kind::Array, ..16) => (Marker::FixArray(bytes[3]), 0),
+            (Kind::Array, ..16) => (Marker::FixArray(low_byte), 0),
             (Kind::Array, ..0x1_0000) => (Marker::Array16, 2),
             (Kind::Array, _) => (Marker::Array32, 4),
-            (Kind::Map, ..16) => (Marker::FixMap(bytes[3]), 0),
+            (Kind::Map, ..16) => (Marker::FixMap(low_byte), 0),
             (Kind::Map, ..0x1_0000) => (Marker::Map16, 2),
             (Kind::Map, _) => (Marker::Map32, 4),
         };
@@ -120,7 +122,8 @@ impl<'a> Writer<'a> {
         let other_slots = self.into[data_start + 1..].iter_mut();
         for (index, (slot, element)) in other_slots.zip(rest).enumerate() {
             let Some(byte) = as_byte(&element) else {
-                let packed = self.into[data_start..=data_start + index].to_vec();
+                let current_slot = data_start + 1 + index;
+                let packed = self.into[data_start..current_slot].to_vec();
                 self.into.truncate(start);
                 self.unpack(length, &packed)?;
                 return Ok(Some(element));
