@@ -16,12 +16,15 @@ const RESERVE: u64 = 128;
 static LIMIT: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 /// Returns whether `error` means that the process has no descriptor left.
+#[cfg(unix)]
 pub fn is_exhausted(error: &io::Error) -> bool {
-    #[cfg(unix)]
-    let code = Some(rustix::io::Errno::MFILE.raw_os_error());
-    #[cfg(not(unix))]
-    let code = None;
-    code.is_some() && error.raw_os_error() == code
+    error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error())
+}
+
+/// Returns `false`, because only Unix limits the descriptors of a process in this way.
+#[cfg(not(unix))]
+pub fn is_exhausted(_error: &io::Error) -> bool {
+    false
 }
 
 /// Lowers the process's soft limit, if it leaves no room for the reserve below the hard limit.

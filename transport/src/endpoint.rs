@@ -261,6 +261,11 @@ impl TransportBuilder {
         .map_err(StartError::Socket)?;
         drop(entered);
 
+        let spare_ports = if is_custom {
+            None
+        } else {
+            Some(SparePorts::default())
+        };
         let setup = NodeSetup {
             credentials: self.credentials,
             config: self.config,
@@ -268,7 +273,7 @@ impl TransportBuilder {
             resolver: self.resolver,
             sockets,
             fallbacks,
-            spare_ports: (!is_custom).then(SparePorts::default),
+            spare_ports,
             quic,
             runtime,
             tasks,

@@ -546,7 +546,8 @@ impl Events {
     /// Raises an event that a misbehaving peer has caused, and logs it as a warning. The warnings
     /// are rate limited, because anyone who can reach the socket can cause such an event.
     pub(crate) fn raise_peer_error(&self, event: Event) {
-        self.dispatch(event, true);
+        let is_peer_error = true;
+        self.dispatch(event, is_peer_error);
     }
 
     fn dispatch(&self, event: Event, is_peer_error: bool) {

@@ -119,6 +119,7 @@ impl ConnectionStateMachine {
     pub(super) fn renew(&mut self) {
         match self.state {
             ConnectionState::Up { .. } | ConnectionState::Leaving => {
+                // A dial in progress may be using the old credentials, so another must follow it.
                 self.renewal_pending = self.in_flight;
                 self.dial(self.state);
             }

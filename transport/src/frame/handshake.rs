@@ -20,6 +20,11 @@ pub(crate) const HANDSHAKE_PREFIX_BYTES: usize = 8;
 /// replace that peer's connection, because the higher generation wins.
 const GENERATION_END: u64 = 1 << 63;
 
+// The values of the byte that starts the `last_met` field.
+const LAST_MET_NONE: u8 = 0;
+const LAST_MET_REMEMBERED: u8 = 1;
+const LAST_MET_FORGOTTEN: u8 = 2;
+
 /// The handshake message kinds and their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -228,9 +233,14 @@ impl Introduction {
         }
 
         match self.last_met {
-            None => fields.put_u8(0),
+            None => fields.put_u8(LAST_MET_NONE),
             Some(last) => {
-                fields.put_u8(if last.forgotten { 2 } else { 1 });
+                let tag = if last.forgotten {
+                    LAST_MET_FORGOTTEN
+                } else {
+                    LAST_MET_REMEMBERED
+                };
+                fields.put_u8(tag);
                 fields.put_u64(last.epoch);
                 fields.put_u64(last.boot);
             }
@@ -309,9 +319,9 @@ impl Introduction {
 
 fn last_met(fields: &mut &[u8]) -> Result<Option<LastMet>, HandshakeError> {
     let forgotten = match fields.try_get_u8().map_err(short("last met"))? {
-        0 => return Ok(None),
-        1 => false,
-        2 => true,
+        LAST_MET_NONE => return Ok(None),
+        LAST_MET_REMEMBERED => false,
+        LAST_MET_FORGOTTEN => true,
         _ => return Err(HandshakeError::Field("last met")),
     };
     Ok(Some(LastMet {

@@ -7,6 +7,12 @@ use std::path::Path;
 use super::error::{IncarnationError, io_error};
 use crate::descriptors::with_reserve;
 
+/// The most bytes that [`parse`] reads. Every valid file is shorter.
+const PARSED_BYTES_MAX: u64 = 128;
+
+/// The most characters of a malformed file that an error quotes.
+const QUOTED_CHARS_MAX: usize = 40;
+
 /// Reads and parses a small file. Returns `None` if the file does not exist.
 pub(super) fn parse<T>(
     path: &Path,
@@ -17,7 +23,7 @@ pub(super) fn parse<T>(
         return Ok(None);
     };
     let mut bytes = Vec::new();
-    file.take(128)
+    file.take(PARSED_BYTES_MAX)
         .read_to_end(&mut bytes)
         .map_err(io_error("read", path))?;
 
@@ -26,7 +32,7 @@ pub(super) fn parse<T>(
         Some(value) => Ok(Some(value)),
         None => Err(IncarnationError::Malformed {
             path: path.to_path_buf(),
-            found: text.chars().take(40).collect(),
+            found: text.chars().take(QUOTED_CHARS_MAX).collect(),
             expected,
         }),
     }

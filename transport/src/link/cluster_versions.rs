@@ -66,7 +66,8 @@ impl LocalNode {
 
     /// Records the protocol version that a peer connected with.
     pub(crate) fn meet_version(self: &Arc<Self>, peer: NodeId, version: u16) {
-        if self.met_versions.meet(peer, version) {
+        let has_changed = self.met_versions.meet(peer, version);
+        if has_changed {
             self.store_versions();
         }
         self.update_lowest_version();

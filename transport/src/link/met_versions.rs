@@ -39,7 +39,11 @@ impl MetVersions {
     pub(crate) fn open(incarnation: &Incarnation, supported: Versions) -> Self {
         let files = incarnation.files().ok().flatten();
         let epoch = incarnation.epoch();
-        let text = files.as_ref().and_then(|files| files.read(FILE).ok()?);
+        let text = match &files {
+            // A file that cannot be read counts as missing.
+            Some(files) => files.read(FILE).unwrap_or_default(),
+            None => None,
+        };
 
         let known = match text.and_then(|text| parse(&text)) {
             Some((stored_epoch, known)) if stored_epoch.saturating_add(1) == epoch => known,
@@ -76,7 +80,8 @@ impl MetVersions {
     /// Records a peer's protocol version. Returns whether it differs from the version recorded
     /// before.
     pub(crate) fn meet(&self, node: NodeId, version: u16) -> bool {
-        lock(&self.known).met.insert(node, version) != Some(version)
+        let previous = lock(&self.known).met.insert(node, version);
+        previous != Some(version)
     }
 
     /// Returns the lowest protocol version among the given peers and this node's version (`own`).

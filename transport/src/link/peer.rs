@@ -297,8 +297,10 @@ impl Peer {
         let config = &self.local.config;
         match self.state.usable() {
             Some(link) => link.handshake.request_bytes_max,
-            None if self.version().is_none_or(has_parts) => config.request_bytes_max(),
-            None => config.frame_bytes_max,
+            None => match self.version() {
+                Some(version) if !has_parts(version) => config.frame_bytes_max,
+                _ => config.request_bytes_max(),
+            },
         }
     }
 

@@ -147,7 +147,11 @@ impl LocalNode {
     /// peer is restored from a backup.
     pub(crate) fn remember_incarnation(self: &Arc<Self>, peer: &Introduction) {
         let uid = self.cluster_uid();
-        let is_new = !self.config.admit_lost_disks && lock(&self.restore.lineage).admit(uid, peer);
+        if self.config.admit_lost_disks {
+            return;
+        }
+
+        let is_new = lock(&self.restore.lineage).admit(uid, peer);
         if is_new {
             self.store_lineage();
         }

@@ -136,7 +136,8 @@ async fn shake_hands(
     slot.give_back();
     let unadmitted = Unadmitted::new(quic, started)?;
     let node = unadmitted.certificate.identity().node();
-    if !lock(hellos).take(node) {
+    let has_hello_slot = lock(hellos).take(node);
+    if !has_hello_slot {
         unadmitted.quic.close(CloseCode::Overloaded.varint(), b"");
         let text = format!("too many hellos are pending, in total or from node {node}");
         return Err(HandshakeFailure::lost(text));

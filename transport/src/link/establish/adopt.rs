@@ -117,11 +117,14 @@ pub(crate) fn adopt(
     peer.act(actions);
 
     let key_hash = link.handshake.certificate.key_hash();
-    if config.pin_first_key && local.roster.pin_first(peer.id(), key_hash) {
-        local.events.raise(Event::KeyPinned {
-            peer: peer.id(),
-            key_hash,
-        });
+    if config.pin_first_key {
+        let is_newly_pinned = local.roster.pin_first(peer.id(), key_hash);
+        if is_newly_pinned {
+            local.events.raise(Event::KeyPinned {
+                peer: peer.id(),
+                key_hash,
+            });
+        }
     }
     local.report_lowest_release();
     Ok(Adopted { link, is_link })

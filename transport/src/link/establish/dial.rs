@@ -127,9 +127,11 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     let suggested = lock(&peer.state.history).suggested.take();
     if let Some(target) = suggested
         && !targets.contains(&target)
-        && dial_one(peer, target, listed.first()).await.is_ok()
     {
-        return Ok(());
+        let is_linked = dial_one(peer, target, listed.first()).await.is_ok();
+        if is_linked {
+            return Ok(());
+        }
     }
 
     let last_resort = lock(&peer.state.history)
@@ -137,7 +139,8 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
         .filter(|address| !targets.contains(address));
     for target in targets.into_iter().chain(last_resort) {
         let link = link_id(peer);
-        if link.is_some() && link != previous_link {
+        let has_new_link = link.is_some() && link != previous_link;
+        if has_new_link {
             return Ok(());
         }
 
@@ -203,7 +206,8 @@ async fn dial_one(
         let unadmitted = Unadmitted::new(quic.clone(), started)?;
         dial_side(peer, unadmitted, generation).await
     };
-    // Each message has its own timeout. This one bounds the total.
+    // Each message has its own timeout. This one bounds the total of the three messages, and of one
+    // liveness probe by each side.
     let limit = local.config.message_limit() * 3 + PROBE_LIMIT_MAX * 2;
     match timeout(limit, handshake).await {
         Ok(result) => result,

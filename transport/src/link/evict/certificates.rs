@@ -24,6 +24,8 @@ use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 use crate::lock::lock;
 
+const SECONDS_PER_HOUR: u64 = 3_600;
+
 /// A version stamp for this node's trust roots and CRLs. While the stamp is unchanged, a
 /// certificate that was trusted stays trusted until the certificate itself expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,9 +83,9 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
 
         // If the trust state changed, recheck every link. Otherwise recheck only expired
         // certificates.
-        let mark = Some(trust_mark(&local));
-        let trust_changed = mark != last_mark;
-        last_mark = mark;
+        let mark = trust_mark(&local);
+        let trust_changed = last_mark != Some(mark);
+        last_mark = Some(mark);
         let own_certificate = local.own_certificate();
         for peer in local.peers() {
             if replaced_now {
@@ -139,9 +141,10 @@ fn warn_of_expiry(local: &LocalNode, warned: &mut Vec<ExpiryWarning>) {
             continue;
         }
 
-        let hours = expiry.at.saturating_sub(now).div_ceil(3_600);
+        let hours = expiry.at.saturating_sub(now).div_ceil(SECONDS_PER_HOUR);
         let warning = ExpiryWarning {
             part: expiry.part,
+            // Halving a number adds one leading zero to its binary form.
             urgency: hours.leading_zeros(),
         };
         warned.push(warning);

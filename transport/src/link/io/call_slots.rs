@@ -14,6 +14,9 @@ use crate::limits::{CALLS_IN_FLIGHT_MAX, GROUP_CALLS_MAX};
 /// The number of buckets for the groups' counts. They take 2 KiB per link.
 const GROUP_BUCKETS: usize = 256;
 
+/// The multiplier for Fibonacci hashing, which is 2^64 divided by the golden ratio.
+const HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
 /// The numbers of calls in flight.
 #[derive(Debug)]
 pub(crate) struct CallSlots {
@@ -52,7 +55,7 @@ impl CallSlots {
     /// Returns a slot for a call of `group`, or the limit that has been reached.
     pub(crate) fn acquire(self: &Arc<Self>, group: GroupId) -> Result<CallSlot, LimitReached> {
         // Any 144 consecutive IDs get different buckets.
-        let hash = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let hash = group.get().wrapping_mul(HASH_MULTIPLIER);
         let [bucket, ..] = hash.to_be_bytes();
 
         let total = self.total.fetch_add(1, Ordering::AcqRel);

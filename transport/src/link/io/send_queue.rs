@@ -197,10 +197,14 @@ impl SendQueue {
     ) -> Result<(), WriteError> {
         let mut batch = VecDeque::new();
         let mut turns = Turns::default();
-        while turns
-            .during(stream, &is_crowded, self.gather(&mut batch, &next))
-            .await
-        {
+        loop {
+            let has_frames = turns
+                .during(stream, &is_crowded, self.gather(&mut batch, &next))
+                .await;
+            if !has_frames {
+                return Ok(());
+            }
+
             depart(&mut batch);
             if !batch.is_empty() {
                 let frames = batch.iter().map(|queued| &queued.frame);
@@ -212,7 +216,6 @@ impl SendQueue {
             batch.clear();
             batch.shrink_to(KEPT_FRAMES);
         }
-        Ok(())
     }
 }
 

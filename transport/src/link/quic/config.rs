@@ -33,6 +33,9 @@ use crate::link::quic::congestion::AdaptiveFactory;
 /// post-quantum key share takes two datagrams, so 64 KiB leaves room for retransmissions.
 const INCOMING_BYTES: u64 = 64 * 1024;
 
+/// The maximum bytes of Initial packets that quinn buffers for all handshakes together.
+const INCOMING_BYTES_TOTAL: u64 = 64 * INCOMING_BYTES;
+
 /// The maximum number of connection attempts that quinn queues for the accept loop, which handles
 /// them immediately. Further attempts are dropped unread, and their dialers retransmit.
 const INCOMING_MAX: usize = 256;
@@ -203,7 +206,7 @@ impl QuicSetup {
             .migration(config.migration)
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BYTES)
-            .incoming_buffer_size_total(INCOMING_BYTES * 64);
+            .incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
         Ok(Self {
             credentials: Arc::clone(credentials),
             dialling: transport(config, 0),

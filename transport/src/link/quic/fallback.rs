@@ -101,8 +101,10 @@ impl Fallbacks {
     /// Returns whether datagrams to `address` may be sent in batches.
     pub(crate) fn batches(&self, address: SocketAddr) -> bool {
         let pauses = lock(&self.pauses);
-        let pause = pauses.get(&canonical(address));
-        pause.is_none_or(|pause| !pause.is_active)
+        match pauses.get(&canonical(address)) {
+            Some(pause) => !pause.is_active,
+            None => true,
+        }
     }
 
     /// Judges the `traffic` to `address` since the last check. Returns the length of the pause in batching,
@@ -126,13 +128,15 @@ impl Fallbacks {
             return None;
         }
         let previous = pauses.remove(&address);
-        if traffic.lost < traffic.batched - traffic.batched / 4 {
+        let three_quarters_of_batched = traffic.batched - traffic.batched / 4;
+        if traffic.lost < three_quarters_of_batched {
             return None;
         }
 
-        let length = previous.map_or(BATCH_PAUSE_MIN, |previous| {
-            BATCH_PAUSE_MAX.min(previous.length * BATCH_PAUSE_FACTOR)
-        });
+        let length = match previous {
+            Some(previous) => BATCH_PAUSE_MAX.min(previous.length * BATCH_PAUSE_FACTOR),
+            None => BATCH_PAUSE_MIN,
+        };
         // Peers that have moved leave their former addresses behind.
         pauses.retain(|_, pause| now < pause.until + BATCH_PAUSE_MAX);
         let pause = Pause {

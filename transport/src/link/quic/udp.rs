@@ -124,8 +124,9 @@ impl AsyncUdpSocket for CappedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let is_batch = transmit.segment_size.is_some();
         let is_plain = is_handshake(transmit.contents)
-            || (transmit.segment_size.is_some() && !self.fallbacks.batches(transmit.destination));
+            || (is_batch && !self.fallbacks.batches(transmit.destination));
         match &*self.open.load() {
             Some(open) if is_plain => self.send_plainly(open, transmit),
             Some(open) => send_batch::try_send(open, transmit),
@@ -170,7 +171,8 @@ impl AsyncUdpSocket for CappedSocket {
     }
 
     fn may_fragment(&self) -> bool {
-        self.with_socket(true, |socket| socket.may_fragment())
+        let if_closed = true;
+        self.with_socket(if_closed, |socket| socket.may_fragment())
     }
 }
 

@@ -108,7 +108,11 @@ impl<C: RaftTypeConfig> InFlight<C> {
     pub(super) fn next_entry(&self) -> Option<u64> {
         let state = self.lock();
         let sent = state.frames.front().filter(|sent| sent.has_entries())?;
-        Some(sent.prev.as_ref().map_or(0, |prev| prev.index() + 1))
+        match &sent.prev {
+            Some(prev) => Some(prev.index() + 1),
+            // The frame starts at the beginning of the log.
+            None => Some(0),
+        }
     }
 
     /// Returns the delay of commit updates that the peer currently allows.

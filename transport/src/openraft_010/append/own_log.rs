@@ -55,7 +55,8 @@ impl<C: RaftTypeConfig> OwnLog<C> {
     /// openraft switches to a snapshot without stopping the stream. That stream would then send empty
     /// requests for as long as the follower accepts them, instead of the entries after the snapshot.
     pub(super) fn has_purged(&self, index: u64) -> bool {
-        self.metrics.borrow_watched().purged.index() >= Some(index)
+        let last_purged = self.metrics.borrow_watched().purged.index();
+        last_purged.is_some_and(|last_purged| index <= last_purged)
     }
 
     /// Returns whether the Raft leads its group. The result lags slightly behind an election.

@@ -51,6 +51,7 @@ impl Sent {
     /// Compares the last request with the leader's `log`. `unanswered` is the index of the last
     /// entry that was sent, until it is acknowledged.
     fn next(&self, log: LogEnd, expedited: Expedited, unanswered: Option<u64>) -> Next {
+        // `None` compares as lower than every index.
         if log.last > self.end.last {
             Next::Entries
         } else if unanswered > log.committed {

@@ -130,9 +130,10 @@ impl PendingCalls {
             let Some(slot) = table.pending(frame.header.id) else {
                 return false;
             };
-            slot.may_be_running = slot.deadline > now;
+            let will_be_sent = slot.deadline > now;
+            slot.may_be_running = will_be_sent;
             frame.header.deadline_ms = remaining_ms(slot.deadline, now);
-            slot.may_be_running
+            will_be_sent
         });
     }
 
@@ -156,8 +157,11 @@ impl PendingCalls {
     pub(crate) fn cut(&self, reason: &str) {
         let reason = Arc::from(reason);
         self.settle_all(|slot| {
-            slot.may_be_running
-                .then(|| Outcome::Cut(Arc::clone(&reason)))
+            if slot.may_be_running {
+                Some(Outcome::Cut(Arc::clone(&reason)))
+            } else {
+                None
+            }
         });
     }
 
@@ -198,7 +202,13 @@ impl PendingCalls {
 
     /// Times out the calls whose deadlines have passed, and returns the next deadline.
     fn expire(&self, now: Instant) -> Option<Instant> {
-        self.settle_all(|slot| (slot.deadline <= now).then_some(Outcome::Late));
+        self.settle_all(|slot| {
+            if slot.deadline <= now {
+                Some(Outcome::Late)
+            } else {
+                None
+            }
+        });
         let mut table = lock(&self.table);
         let next = table
             .slots

@@ -116,7 +116,8 @@ impl SentParts {
         let mut unread = lock(&self.unread);
         let count = unread.parts.partition_point(|part| part.end <= taken);
         unread.parts.drain(..count);
-        count > 0 && unread.has_last && unread.parts.is_empty()
+        let is_request_read = unread.has_last && unread.parts.is_empty();
+        count > 0 && is_request_read
     }
 }
 

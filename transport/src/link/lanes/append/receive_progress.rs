@@ -139,11 +139,13 @@ impl Reports {
             part_end,
         } = *self.arrived.borrow_and_update();
         let now = Instant::now();
-        let slow = since.is_some_and(|since| since + REPORT_INTERVAL <= now);
+        let is_slow = since.is_some_and(|since| since + REPORT_INTERVAL <= now);
+        let was_slow = self.slow;
+        let has_new_part = part_end > self.reported;
         // Also report the completion of a slow request, so that its handler gets the full stall
         // limit.
-        let due = slow || self.slow || part_end > self.reported;
-        self.slow = slow;
+        let due = is_slow || was_slow || has_new_part;
+        self.slow = is_slow;
         self.next = match since {
             Some(_) if due => Some(now + REPORT_INTERVAL),
             Some(since) => Some(since + REPORT_INTERVAL),

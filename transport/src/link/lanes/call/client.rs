@@ -173,11 +173,16 @@ async fn exchange(
 
     let taken = [Frame::bare(FrameKind::Taken, Lane::Call, id)];
     let send = &mut stream.send.stream;
-    // This write fails if the peer has already ended the stream, but the reply is still valid.
-    if !is_large || write_frames(send, taken.iter()).await.is_ok() {
-        stream.send.finish_on_drop = true;
-        stream.next_id += 1;
-        link.calls.give_back(stream);
+    if is_large {
+        let is_confirmed = write_frames(send, taken.iter()).await.is_ok();
+        if !is_confirmed {
+            // The peer has already ended the stream, but the reply is still valid.
+            return Ok(body);
+        }
     }
+
+    stream.send.finish_on_drop = true;
+    stream.next_id += 1;
+    link.calls.give_back(stream);
     Ok(body)
 }

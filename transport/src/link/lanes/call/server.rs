@@ -30,6 +30,9 @@ use crate::link::lanes::response::{
     Response, busy, deadline_passed, dispatch, limit_response, response_frame, stop_code, too_large,
 };
 
+/// The number of bytes after which the reader of a stream yields to other tasks.
+const YIELD_AFTER_BYTES: u64 = 2 * READ_CHUNK_BYTES_MAX as u64;
+
 /// The way in which a stream ends.
 #[derive(Debug)]
 enum End {
@@ -174,7 +177,7 @@ impl<'a> ServedCalls<'a> {
                 }
             }
 
-            if reader.taken() - yielded_at > 2 * READ_CHUNK_BYTES_MAX as u64 {
+            if reader.taken() - yielded_at > YIELD_AFTER_BYTES {
                 // Yield so that a peer that sends continuously cannot starve the writer or other
                 // tasks.
                 yielded_at = reader.taken();

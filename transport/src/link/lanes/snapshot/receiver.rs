@@ -160,7 +160,8 @@ impl AsyncRead for BodyReader {
 
         let taken = buffer.filled().len() - filled_before;
         let left = self.bytes.limit();
-        if taken == 0 && room > 0 && left > 0 {
+        let has_ended = taken == 0 && room > 0;
+        if has_ended && left > 0 {
             let text = format!("the sender ended with {left} bytes missing");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, text)));
         }

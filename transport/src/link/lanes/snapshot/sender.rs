@@ -63,7 +63,11 @@ struct UnstoredChunk {
 impl Flow {
     fn new(length: u64, budget: Budget) -> Self {
         // An empty transfer waits for its response from the start.
-        let since = (length == 0).then(Instant::now);
+        let since = if length == 0 {
+            Some(Instant::now())
+        } else {
+            None
+        };
         let state = FlowState {
             sent: 0,
             stored: 0,
@@ -117,7 +121,11 @@ impl Flow {
             state.stored = state.stored.max(offset);
             state.unstored.retain(|chunk| chunk.end > offset);
             let receiver_has_work = state.stored < state.sent || state.stored == self.length;
-            state.since = receiver_has_work.then(Instant::now);
+            state.since = if receiver_has_work {
+                Some(Instant::now())
+            } else {
+                None
+            };
             if !was_installing && state.stored == self.length {
                 state.installs_since = state.since;
             }

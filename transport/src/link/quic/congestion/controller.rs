@@ -85,9 +85,13 @@ impl Adaptive {
         let now = tokio::time::Instant::now().into_std();
         let silence = now.saturating_duration_since(self.last_sent);
 
-        self.in_flight < limit.saturating_add(EXTRA_PACKETS_MAX * packet)
-            && silence >= SILENCE_MIN
-            && bytes_in(silence, self.window.rate()) >= SILENCE_PACKETS * packet
+        let has_extra_packets = self.in_flight < limit.saturating_add(EXTRA_PACKETS_MAX * packet);
+        if !has_extra_packets || silence < SILENCE_MIN {
+            return false;
+        }
+
+        let carried_in_silence = bytes_in(silence, self.window.rate());
+        carried_in_silence >= SILENCE_PACKETS * packet
     }
 }
 
@@ -141,6 +145,7 @@ impl Controller for Adaptive {
     fn window(&self) -> u64 {
         let window = self.bytes;
         let after_a_send = self.in_flight.saturating_add(UDP_PAYLOAD_BYTES_MAX as u64);
+        // quinn sends a packet only if the bytes in flight stay below the window, hence the extra byte.
         let after_a_packet = self
             .in_flight
             .saturating_add(self.window.packet_bytes() + 1);

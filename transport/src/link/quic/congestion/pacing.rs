@@ -58,7 +58,8 @@ impl PacingGain {
                 if self.starved_rounds >= STARVED_ROUNDS_MIN {
                     // Make up for most of the shortfall, and begin with a small step. The pace can
                     // rise by more than the gain does, and would then overrun the path.
-                    let needed = (window / 10 * 9).saturating_mul(self.gain) / used.max(1);
+                    let wanted_bytes = window / 10 * 9;
+                    let needed = wanted_bytes.saturating_mul(self.gain) / used.max(1);
                     let step_limit = if self.gain < UNIT {
                         UNIT
                     } else {

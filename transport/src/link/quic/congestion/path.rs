@@ -80,7 +80,8 @@ impl Round {
     /// Returns whether the window held the sender back for nearly the whole round. Only such a
     /// round shows what the path can carry.
     pub(super) const fn was_full(&self) -> bool {
-        self.limited_acks >= self.acks - self.acks / 8
+        let unlimited_acks_max = self.acks / 8;
+        self.limited_acks >= self.acks - unlimited_acks_max
     }
 
     pub(super) fn mean_rtt(&self) -> Duration {
@@ -118,7 +119,8 @@ impl Path {
 
     /// Returns the bandwidth in bytes per second.
     pub(super) fn rate(&self) -> u64 {
-        self.rates[0].max(self.rates[1])
+        let [current, previous] = self.rates;
+        current.max(previous)
     }
 
     /// Returns the round-trip time without queueing, or `Duration::MAX` before the first sample.
@@ -177,7 +179,8 @@ impl Path {
     pub(super) fn record_jitter(&mut self, round: &Round) {
         self.spreads.rotate_right(1);
         let spread = round.spread().saturating_sub(QUEUE_PACED / 2);
-        self.spreads[0] = Some(spread.min(self.base_rtt() / 4));
+        let spread_max = self.base_rtt() / 4;
+        self.spreads[0] = Some(spread.min(spread_max));
     }
 
     /// Replaces all samples of the bandwidth.

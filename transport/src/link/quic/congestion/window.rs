@@ -264,7 +264,8 @@ impl Window {
         } else {
             0
         };
-        round.was_limited() && (round.marked || round.lost > tolerated)
+        let is_congested = round.marked || round.lost > tolerated;
+        round.was_limited() && is_congested
     }
 
     /// Grows the window until the round trip rises or the path is overloaded.
@@ -272,8 +273,10 @@ impl Window {
         let Phase::SlowStart(mut start) = self.phase else {
             return;
         };
-        if start.finds_queue(&self.path, ack, self.initial) || self.is_overloaded() {
-            // The samples of the bandwidth lag behind a window that doubles.
+        let has_queue = start.finds_queue(&self.path, ack, self.initial);
+        if has_queue || self.is_overloaded() {
+            // The samples of the bandwidth lag behind a window that doubles, so assume that the path
+            // carries at least a third of the bytes in flight in each round trip.
             self.path.record_rate(per_second(ack.in_flight / 3, rtt));
             self.phase = Phase::TRACKING;
             self.reduced_at = Some(ack.now);
@@ -314,7 +317,8 @@ impl Window {
     /// Returns whether `rate` is clearly above that of the previous round. After a pause, the path
     /// takes a few rounds to fill even if the window is right.
     const fn is_speeding_up(&self, rate: u64) -> bool {
-        rate > self.previous_rate + self.previous_rate / 32
+        let margin = self.previous_rate / 32;
+        rate > self.previous_rate + margin
     }
 
     /// Returns whether the current round has stayed well below its window.
@@ -326,7 +330,8 @@ impl Window {
     fn limit(&self, rate: u64) -> Limit {
         let left_unused = self.left_unused();
         let has_queue = self.path.queue_in(self.round.min_rtt) > self.path.queue_target() / 2;
-        if !self.round.was_full() || (has_queue && !left_unused) {
+        let filled_path = has_queue && !left_unused;
+        if !self.round.was_full() || filled_path {
             Limit::DataOrPath
         } else if left_unused && !self.is_speeding_up(rate) {
             Limit::Pacing {
@@ -367,8 +372,10 @@ impl Window {
             }
             Phase::Tracking { .. } if overloaded => {
                 // A sender that was idle for part of the round delivered less than the path can.
-                let rate = rate.max(self.path.rate() / 4 * 3);
-                self.path.reset_rate(rate / 8 * 7);
+                let rate_min = self.path.rate() / 4 * 3;
+                // Stay an eighth below the rate that has overloaded the path.
+                let reduced_rate = rate.max(rate_min) / 8 * 7;
+                self.path.reset_rate(reduced_rate);
                 self.phase = Phase::TRACKING;
                 self.reduced_at = Some(now);
             }
@@ -408,10 +415,9 @@ impl Window {
             let pays_off = gained > probed_rate / 4;
             // Bursts leave gaps, so the minimum can hide a queue that the mean already shows.
             let mean_queue = self.path.queue_in(self.round.mean_rtt());
-            let should_wait = has_grown
-                || (probe > 0 && mean_queue > self.path.queue_target())
-                || self.is_speeding_up(rate)
-                || self.left_unused();
+            let probe_builds_queue = probe > 0 && mean_queue > self.path.queue_target();
+            let should_wait =
+                has_grown || probe_builds_queue || self.is_speeding_up(rate) || self.left_unused();
             if pays_off {
                 (probe * 2).max(1)
             } else if should_wait {
@@ -462,7 +468,8 @@ impl Window {
     /// little data that its queue drains by itself.
     fn start_drain(&mut self, rate: u64) {
         let competes = matches!(self.phase, Phase::Competing(_));
-        let is_busy = self.round.was_full() || (competes && self.round.delivered >= self.initial);
+        let competes_in_bulk = competes && self.round.delivered >= self.initial;
+        let is_busy = self.round.was_full() || competes_in_bulk;
         if !is_busy {
             return;
         }
