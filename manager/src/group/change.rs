@@ -238,7 +238,10 @@ where
         let catching_up = async {
             loop {
                 entries = missing(&metrics.borrow_watched());
-                if matches!(entries, None | Some(0)) || metrics.changed().await.is_err() {
+                if matches!(entries, None | Some(0)) {
+                    break;
+                }
+                if metrics.changed().await.is_err() {
                     break;
                 }
             }
@@ -364,15 +367,18 @@ fn change_of<I: openraft::NodeId, N: openraft::Node>(
     node: N,
 ) -> Option<(ChangeMembers<I, N>, bool)> {
     let ids = BTreeSet::from([id.clone()]);
-    Some(match step {
-        GroupStep::AddLearner => (ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true),
-        GroupStep::SetNode => (ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true),
-        GroupStep::Promote => (ChangeMembers::AddVoterIds(ids), true),
-        GroupStep::Demote => (ChangeMembers::RemoveVoters(ids), true),
-        GroupStep::Remove if votes => (ChangeMembers::RemoveVoters(ids), false),
-        GroupStep::Remove => (ChangeMembers::RemoveNodes(ids), true),
+    let members = match step {
+        GroupStep::AddLearner => ChangeMembers::AddNodes(BTreeMap::from([(id, node)])),
+        GroupStep::SetNode => ChangeMembers::SetNodes(BTreeMap::from([(id, node)])),
+        GroupStep::Promote => ChangeMembers::AddVoterIds(ids),
+        GroupStep::Demote => ChangeMembers::RemoveVoters(ids),
+        GroupStep::Remove if votes => ChangeMembers::RemoveVoters(ids),
+        GroupStep::Remove => ChangeMembers::RemoveNodes(ids),
         // Adding no voters makes openraft move from the joint config to its target config.
-        GroupStep::Settle => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
+        GroupStep::Settle => ChangeMembers::AddVoterIds(BTreeSet::new()),
         GroupStep::Done | GroupStep::AwaitLag { .. } | GroupStep::MoveLeader { .. } => return None,
-    })
+    };
+    let removes_voter = step == GroupStep::Remove && votes;
+    let keeps_as_learners = !removes_voter;
+    Some((members, keeps_as_learners))
 }

@@ -64,9 +64,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let other_voter = self.voter_ids().find(|id| id != self.node_id());
         if let Some(other) = other_voter
             && self.competes()
-            && !self.grant_vote(term, other).await?
         {
-            return Ok(false);
+            let is_granted = self.grant_vote(term, other).await?;
+            if !is_granted {
+                return Ok(false);
+            }
         }
         self.grant_vote(term.next(), self.node_id().clone()).await
     }

@@ -134,9 +134,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
                     Some(Outcome::Ready(written)) => encoder.write(written, &mut response),
                     Some(Outcome::Parked(awaited, written)) => {
                         let later = self.respond_later(written, encoder);
-                        self.park(later, awaited, version, deadline)
-                            .await
-                            .map(|bytes| response.extend_from_slice(&bytes))
+                        match self.park(later, awaited, version, deadline).await {
+                            Ok(bytes) => {
+                                response.extend_from_slice(&bytes);
+                                Ok(())
+                            }
+                            Err(refusal) => Err(refusal),
+                        }
                     }
                     None => break,
                 },

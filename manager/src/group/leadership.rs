@@ -61,7 +61,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
 
             // With fixed timing, nothing signals that the majority has fallen silent.
             let interval = Duration::from_millis(raft.config().heartbeat_interval);
-            let poll = (is_leader && resigned.is_none()).then(|| Box::pin(sleep(interval)));
+            let has_fixed_timing = resigned.is_none();
+            let poll = if is_leader && has_fixed_timing {
+                Some(Box::pin(sleep(interval)))
+            } else {
+                None
+            };
             tokio::select! {
                 changed = changes.changed() => match (changed, seen) {
                     (Ok(()), _) => {}

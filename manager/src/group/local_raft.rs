@@ -275,7 +275,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 .filter_map(|id| members.get(&self.ids.number(id))?.since_acked)
                 .collect();
             times.sort_unstable();
-            times.get(voters.len() / 2).copied().unwrap_or(acked)
+            let last_of_majority = voters.len() / 2;
+            times.get(last_of_majority).copied().unwrap_or(acked)
         });
         since_majorities.max()
     }

@@ -96,7 +96,10 @@ impl View {
     /// Returns the best voter other than the leader. Returns an error if there is no other voter, or
     /// if all of them are too far behind to lead.
     pub(crate) fn successor(&self) -> Result<u64, GroupRefusal> {
-        self.successor_among(self.configs.last().into_iter().flatten())
+        match self.configs.last() {
+            Some(voters) => self.successor_among(voters.iter()),
+            None => Err(GroupRefusal::LastVoter { node: self.me }),
+        }
     }
 
     fn successor_among<'a>(

@@ -146,8 +146,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 None => config.log_bytes_max,
             };
             let is_due = sizes.bytes(since_snapshot) > limit;
-            if is_due && raft.trigger().snapshot().await.is_err() {
-                return;
+            if is_due {
+                let has_stopped = raft.trigger().snapshot().await.is_err();
+                if has_stopped {
+                    return;
+                }
             }
             drop(raft);
 
@@ -226,7 +229,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
 
 /// Returns the lower of two indexes, either of which may be missing.
 fn earliest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
-    one.into_iter().chain(other).min()
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (Some(index), None) | (None, Some(index)) => Some(index),
+        (None, None) => None,
+    }
 }
 
 /// The part of a log that can be purged.
@@ -244,7 +251,10 @@ struct Purgeable {
 /// that entry is already purged, the follower is sent a snapshot, and then needs everything written
 /// since that snapshot was built.
 fn purgeable(first: u64, wanted: u64, needed: Option<u64>) -> Purgeable {
-    let end = needed.map_or(wanted, |needed| needed.min(wanted));
+    let end = match needed {
+        Some(needed) => needed.min(wanted),
+        None => wanted,
+    };
     Purgeable {
         upto: if end > first { Some(end - 1) } else { None },
         is_held: wanted > first && end < wanted,

@@ -11,6 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// can be twice as large as their entries, and the states need space to grow.
 const ROOM_DIVISOR: u64 = 4;
 
+/// The number of entries that [`first_within`] measures at a time, until it has overshot.
+const FIRST_STEP: u64 = 1_024;
+
+/// The factor by which that step shrinks after each overshoot, down to a single entry.
+const STEP_DIVISOR: u64 = 32;
+
 /// The total size in bytes of the states on one node.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
@@ -40,7 +46,10 @@ impl Share {
         let total = previous_total.wrapping_add(growth);
         self.state_bytes = state_bytes;
 
-        let limit = room.map_or(bytes_max, |room| bytes_max.min(room / ROOM_DIVISOR));
+        let limit = match room {
+            Some(room) => bytes_max.min(room / ROOM_DIVISOR),
+            None => bytes_max,
+        };
         let share = u128::from(state_bytes) * u128::from(limit) / u128::from(total.max(1));
         u64::try_from(share).unwrap_or(u64::MAX).min(state_bytes)
     }
@@ -63,13 +72,13 @@ pub(super) fn first_within(
 ) -> u64 {
     let mut excess = bytes(indexes.clone()).saturating_sub(bytes_max);
     let mut first = indexes.start;
-    let mut step = 1_024;
+    let mut step = FIRST_STEP;
     while excess > 0 && first < indexes.end {
         let next = indexes.end.min(first.saturating_add(step));
         let size = bytes(first..next);
         if size >= excess && step > 1 {
             // The result is among these entries, so search them in smaller steps.
-            step /= 32;
+            step /= STEP_DIVISOR;
         } else {
             first = next;
             excess = excess.saturating_sub(size);

@@ -242,9 +242,11 @@ impl<C: RaftTypeConfig> Returned<C> {
         }
 
         let standing = lock(&self.standing);
-        let is_suspended = matches!(*standing, Standing::Permitted(_))
-            && (phase != RestorePhase::Forced
-                || lock(&restore.unasked).iter().any(Peer::is_linked));
+        let is_suspended = match *standing {
+            Standing::Permitted(_) if phase != RestorePhase::Forced => true,
+            Standing::Permitted(_) => lock(&restore.unasked).iter().any(Peer::is_linked),
+            _ => false,
+        };
         if is_suspended {
             Standing::Unknown
         } else {

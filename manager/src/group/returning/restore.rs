@@ -153,7 +153,9 @@ impl Restore {
         lock(&self.caught_up).insert(id);
         // This also wakes the callers that wait for an outcome.
         self.outcomes.send_modify(|outcomes| {
-            outcomes.retain(|&group, outcome| group != id || !outcome.is_blocked());
+            if outcomes.get(&id).is_some_and(RestoreOutcome::is_blocked) {
+                outcomes.remove(&id);
+            }
         });
     }
 

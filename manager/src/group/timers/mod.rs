@@ -60,7 +60,10 @@ impl Timers {
             return since_acked;
         }
         let confirmed = timers.probes.since_confirmed(follower, timers.group);
-        confirmed.map_or(since_acked, |since| since.min(since_acked))
+        match confirmed {
+            Some(since_confirmed) => since_confirmed.min(since_acked),
+            None => since_acked,
+        }
     }
 
     /// Returns whether this node leads the group and has stopped its heartbeats.

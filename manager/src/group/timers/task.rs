@@ -216,7 +216,10 @@ impl Task {
     fn probe(&mut self, nodes: impl Iterator<Item = u64>) {
         let nodes: BTreeSet<_> = nodes.collect();
         self.probes.retain(|node, _| nodes.contains(node));
-        for node in nodes.into_iter().flat_map(NodeId::new) {
+        for node in nodes {
+            let Ok(node) = NodeId::new(node) else {
+                continue;
+            };
             self.probes
                 .entry(node.get())
                 .or_insert_with(|| self.timers.probes.watch(node));
@@ -228,7 +231,8 @@ impl Task {
         let timers = &self.timers;
         let is_resigned = matches!(role, Role::Resigned { .. });
         let was_resigned = timers.resigned.swap(is_resigned, Ordering::Relaxed);
-        if is_resigned != was_resigned {
+        let has_changed = is_resigned != was_resigned;
+        if has_changed {
             timers.resignation.notify_waiters();
         }
 

@@ -138,7 +138,9 @@ impl EntryTime {
         }
 
         let entries = entries();
-        let needed = Duration::from_micros(micros.saturating_mul(entries)).saturating_mul(2);
+        let wait = Duration::from_micros(micros.saturating_mul(entries));
+        // The wait may use up only half of a proposal's time.
+        let needed = wait.saturating_mul(2);
         let mut refused = lock(&self.refused);
         if refused.is_some_and(|refused| refused.expires_at <= now) {
             *refused = None;
@@ -148,10 +150,14 @@ impl EntryTime {
         let is_too_long = needed > left || is_held_back;
         if is_too_long {
             let left = left.max(BEHIND_RESERVE);
-            let shortest_left = refused.map_or(left, |refused| refused.shortest_left.min(left));
+            let shortest_left = match *refused {
+                Some(earlier) => earlier.shortest_left.min(left),
+                None => left,
+            };
             // The oldest proposal of a queue has about the same time left at each attempt, which must keep
             // the memory alive.
-            if left <= shortest_left * 5 / 4 {
+            let is_about_as_short = left <= shortest_left * 5 / 4;
+            if is_about_as_short {
                 *refused = Some(Refused {
                     shortest_left,
                     expires_at: now + REFUSAL_MEMORY,

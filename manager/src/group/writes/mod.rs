@@ -285,7 +285,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         let handle = &self.raft.origin.handle;
         self.raft
             .other_voters()
-            .flat_map(NodeId::new)
+            .filter_map(|node| NodeId::new(node).ok())
             .map(|node| handle.peer(node))
             .all(|peer| is_near(peer.min_rtt(), peer.rtt()))
     }

@@ -96,12 +96,12 @@ impl<D, R> WriteQueue<D, R> {
 
         let mut commands =
             Vec::with_capacity(taken.iter().map(|waiting| waiting.commands.len()).sum());
-        let callers = self.waiting.drain(..count).map(|taken| {
-            self.bytes -= taken.bytes;
-            commands.extend(taken.commands);
-            taken.caller
-        });
-        let callers = callers.collect();
+        let mut callers = Vec::with_capacity(count);
+        for waiting in self.waiting.drain(..count) {
+            self.bytes -= waiting.bytes;
+            commands.extend(waiting.commands);
+            callers.push(waiting.caller);
+        }
         self.commands -= commands.len();
         debug_assert!(
             !self.waiting.is_empty() || (self.commands == 0 && self.bytes == 0),
@@ -109,7 +109,7 @@ impl<D, R> WriteQueue<D, R> {
         );
         Some(Batch {
             commands,
-            callers,
+            callers: callers.into_iter().collect(),
             deadline,
         })
     }

@@ -150,7 +150,7 @@ impl Directory {
 fn possible_leaders(group: &GroupRecord, is_reachable: impl Fn(u64) -> bool) -> Vec<u64> {
     let learners = group.learners.iter().filter(|&&node| is_reachable(node));
     let mut nodes: Vec<u64> = group.voters.iter().chain(learners).copied().collect();
-    // A call to a node that has just died would wait for a dial to fail.
+    // Sort the unreachable nodes last, because a call to them would wait for a dial to fail.
     nodes.sort_by_key(|&node| !is_reachable(node));
     nodes
 }

@@ -265,7 +265,10 @@ impl<'a> Leaders<'a> {
         // A rebuild copies the leader's state, so it chooses the leader itself.
         let is_pinned = state.operations.rebuild_in(client.name()).is_some();
         let could_lead = |&node: &u64| {
-            node == progress.leader || (!is_pinned && self.could_lead(observed, table, node))
+            if node == progress.leader {
+                return true;
+            }
+            !is_pinned && self.could_lead(observed, table, node)
         };
         LedGroup {
             name: client.name().clone(),
@@ -282,7 +285,8 @@ impl<'a> Leaders<'a> {
         let config = &self.local.config;
         let silence = progress.since_acked.get(&node).copied().flatten();
         // Check the link too, because a node that has just stopped still responded recently.
-        (progress.leader != self.local.me() || table.is_up(node))
+        let is_link_down = progress.leader == self.local.me() && !table.is_up(node);
+        !is_link_down
             && table.fitness(node, client.id().get()) < Fitness::Unable
             && lag(progress, node).is_some_and(|lag| lag <= config.promote_lag_max)
             && silence.is_some_and(|silence| silence <= config.candidate_silence_max)
@@ -297,9 +301,11 @@ impl<'a> Leaders<'a> {
     /// are no other voters, or they are all lagging or unresponsive.
     fn no_successor(&self, group: &GroupName, progress: &GroupProgress) -> OperationError {
         let leader = progress.leader;
+        // Choose the least lag, and then the lowest node ID. An unknown lag sorts last.
         let closest = others(progress).min_by_key(|&node| {
             let lag = lag(progress, node);
-            (lag.is_none(), lag, node)
+            let is_unknown = lag.is_none();
+            (is_unknown, lag, node)
         });
         let refusal = match closest {
             None => GroupRefusal::LastVoter { node: leader },

@@ -56,11 +56,11 @@ fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperat
         // A leader that is merely behind stays, because its followers may be about to report the
         // same. A rebuild would take its source's leadership back from any successor.
         let id = group.id().get();
-        let is_unfit = table
+        let has_trouble = table
             .trouble(me, id)
-            .is_some_and(|trouble| trouble != Trouble::Behind)
-            || table.disk(me) == Disk::Stalled
-            || (is_drained && state.operations.rebuild_in(group.name()).is_none());
+            .is_some_and(|trouble| trouble != Trouble::Behind);
+        let leaves_for_drain = || is_drained && state.operations.rebuild_in(group.name()).is_none();
+        let is_unfit = has_trouble || table.disk(me) == Disk::Stalled || leaves_for_drain();
         if !is_unfit && table.doubt(me, id) == Doubt::None {
             continue;
         }
@@ -102,9 +102,11 @@ fn better_voter(
         })
         .filter(|candidate| {
             let theirs = candidate.rank;
-            theirs.fitness < Fitness::Unable
-                && theirs.ability() < own.ability()
-                && (is_unfit || theirs.doubt < own.doubt)
+            let is_more_able = theirs.fitness < Fitness::Unable && theirs.ability() < own.ability();
+            if !is_more_able {
+                return false;
+            }
+            is_unfit || theirs.doubt < own.doubt
         });
     successor(candidates, group.id().get())
 }

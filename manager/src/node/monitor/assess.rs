@@ -181,6 +181,7 @@ impl Assessor {
             .chain(&status.leader)
             .filter_map(|&peer| self.responses.get(&peer)?.evidence(peer, status));
         let renewal = match sample.has_leader {
+            // Only adaptive timing sets `has_leader`.
             Some(_) => sample.dead_after,
             None => Duration::from_millis(sample.config.heartbeat_interval),
         };

@@ -81,15 +81,16 @@ impl Situation<'_> {
         }
 
         let is_impaired = !served_elsewhere.is_empty() || !self.outvoted.is_empty();
-        let is_cut_off = cluster
-            .meta
-            .as_ref()
-            .is_none_or(|meta| served_elsewhere.contains(meta));
+        let is_cut_off = match &cluster.meta {
+            Some(meta) => served_elsewhere.contains(meta),
+            None => true,
+        };
         // The meta group does not count, because it serves no clients.
         let serves_nothing = unserved.len() + 1 >= cluster.groups.len();
         let is_starting = !self.has_served && !served_elsewhere.is_empty();
-        let is_unready =
-            is_cut_off || serves_nothing || is_starting || (is_impaired && self.is_spare());
+        let cannot_serve = is_cut_off || serves_nothing || is_starting;
+        let should_step_aside = || is_impaired && self.is_spare();
+        let is_unready = cannot_serve || should_step_aside();
         Verdict {
             is_impaired,
             is_confined: !is_unready,
@@ -155,12 +156,8 @@ impl Missed {
         now: Instant,
     ) -> BTreeSet<u64> {
         // With only the meta group, this node could serve nothing.
-        let serves = cluster
-            .groups
-            .values()
-            .filter(|group| group.founded)
-            .count()
-            > 1;
+        let bootstrapped = cluster.groups.values().filter(|group| group.founded);
+        let serves = bootstrapped.count() > 1;
         let mut missed = BTreeMap::new();
         for (&node, entry) in &cluster.nodes {
             if serves && entry.seated && table.is_reported_down(node) {

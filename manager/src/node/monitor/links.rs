@@ -69,8 +69,11 @@ impl Monitor {
             .into_iter()
             .map(|(peer, uptime)| async move {
                 let is_doubted = uptime.is_some() && doubted.contains(&peer);
-                if is_doubted && probe::send(transport, peer, deadline).await.is_none() {
-                    return (peer, None);
+                if is_doubted {
+                    let has_responded = probe::send(transport, peer, deadline).await.is_some();
+                    if !has_responded {
+                        return (peer, None);
+                    }
                 }
                 (peer, uptime)
             });

@@ -394,14 +394,19 @@ impl Monitor {
         } else {
             BTreeMap::new()
         };
+        let knows_all_pending = !is_brief || pending.is_empty();
         let may_confine = gathered.of_node.is_none()
             && gathered.other_cluster.is_none()
             && gathered.awaited_link.is_none()
-            && (!is_brief || pending.is_empty());
+            && knows_all_pending;
         let is_formed = gathered.of_node.is_none() && pending.is_empty();
 
         let mut state = lock(&self.state);
-        state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
+        state.formed_at = if is_formed {
+            Some(formed_at.unwrap_or_else(Instant::now))
+        } else {
+            None
+        };
         state.current_until =
             Instant::now() + Scan::Status.pause(samples.len()).min(PROBE_INTERVAL);
         state.assessor.group_count = counts.all;
@@ -523,7 +528,8 @@ impl Monitor {
     /// reason will last. `running` is the number of its groups.
     fn reason_of_node(&self, running: usize) -> (Option<Reason>, bool) {
         if self.local().table.is_stopping() {
-            return (Some(Reason::Stopping), true);
+            let is_out = true;
+            return (Some(Reason::Stopping), is_out);
         }
         let progress = self.directory.cluster();
         let unserved = progress
@@ -753,7 +759,9 @@ impl State {
         }
 
         self.was_ready = health.is_ready();
-        self.has_served |= self.was_ready;
+        if self.was_ready {
+            self.has_served = true;
+        }
         self.groups = groups;
         self.health = health.clone();
     }

@@ -47,8 +47,10 @@ pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> 
         .filter(|&peer| transport.peer(peer).is_linked())
         .map(NodeId::get)
         .collect();
+    // This node counts too.
+    let own_side = 1 + linked.len();
     let is_outnumbered =
-        nodes.len() > 1 + linked.len() && is_most(cluster, nodes.len(), linked.into_iter());
+        nodes.len() > own_side && is_most(cluster, nodes.len(), linked.into_iter());
     local.concerns.set_outnumbered(is_outnumbered);
     is_outnumbered.then_some(Reason::OtherCluster { nodes })
 }

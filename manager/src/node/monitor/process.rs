@@ -31,8 +31,10 @@ pub(super) fn memory_used() -> Option<u64> {
 pub(super) fn memory_limit() -> Option<u64> {
     let machine = size_in(&read("/proc/meminfo")?, "MemTotal")?;
     let groups = read("/proc/self/cgroup").unwrap_or_default();
-    let group = group_limit(Path::new("/sys/fs/cgroup"), &groups);
-    Some(group.map_or(machine, |group| group.min(machine)))
+    match group_limit(Path::new("/sys/fs/cgroup"), &groups) {
+        Some(limit) => Some(limit.min(machine)),
+        None => Some(machine),
+    }
 }
 
 /// Returns the lowest memory limit of the control groups in `groups` and of their parents, which are mounted

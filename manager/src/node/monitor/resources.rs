@@ -40,8 +40,9 @@ impl Shortages {
     /// Records the inodes of the disk that has the smallest share of them left.
     pub(super) fn update_inodes(&mut self, disks: &[DiskWatch]) {
         let inodes = disks.iter().filter_map(|disk| disk.level()?.inodes);
-        let share = |usage: &Usage| u128::from(usage.used) * 1_000 / u128::from(usage.limit.max(1));
-        self.update(Resource::Inodes, inodes.max_by_key(share));
+        let used_per_mille =
+            |usage: &Usage| u128::from(usage.used) * 1_000 / u128::from(usage.limit.max(1));
+        self.update(Resource::Inodes, inodes.max_by_key(used_per_mille));
     }
 
     pub(super) fn reasons(&self) -> impl Iterator<Item = Reason> {
@@ -86,13 +87,16 @@ fn record_process(
 
     let mut state = lock(&monitor.state);
     let limit = state.shortages.memory_limit.or(limit);
-    let memory = used.zip(limit).map(|(used, limit)| {
-        // A snapshot takes two more copies of a state, which cannot be larger than the process.
-        let copies_max = used.saturating_mul(2);
-        let copies = for_snapshots.min(copies_max);
-        let needed = used.saturating_add(copies);
-        Usage::new(needed, limit)
-    });
+    let memory = match (used, limit) {
+        (Some(used), Some(limit)) => {
+            // A snapshot takes two more copies of a state, which cannot be larger than the process.
+            let copies_max = used.saturating_mul(2);
+            let copies = for_snapshots.min(copies_max);
+            let needed = used.saturating_add(copies);
+            Some(Usage::new(needed, limit))
+        }
+        _ => None,
+    };
     state.shortages.update(Resource::Memory, memory);
     state.shortages.update(Resource::Descriptors, descriptors);
 }

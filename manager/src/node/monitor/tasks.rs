@@ -55,7 +55,11 @@ fn probe(monitor: &Monitor, peer: u64) -> impl Future<Output = (u64, Option<Resp
             return (peer, probe::send(&transport, peer, deadline).await);
         }
         // Without a cluster, peers have no control service, so the link is the only evidence.
-        (peer, reaches(&transport, peer).then(|| Response::new(None)))
+        if reaches(&transport, peer) {
+            (peer, Some(Response::new(None)))
+        } else {
+            (peer, None)
+        }
     }
 }
 
@@ -79,9 +83,8 @@ async fn measure_space(monitor: Weak<Monitor>, disk: DiskWatch) {
         let measured = disk.update(reserve).await;
         gauges.set(&disk);
         // Writes must stop now, rather than after the next periodic assessment.
-        if disk.is_low() != was_low
-            && let Some(monitor) = monitor.upgrade()
-        {
+        let has_changed = disk.is_low() != was_low;
+        if has_changed && let Some(monitor) = monitor.upgrade() {
             drop(monitor.assess());
         }
         if let Err(error) = &measured

@@ -95,7 +95,8 @@ pub(crate) fn reserve_descriptors() {
 
 fn process_memory(system: &mut System, process: Pid) -> u64 {
     let memory = ProcessRefreshKind::nothing().with_memory();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[process]), true, memory);
+    let remove_dead = true;
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[process]), remove_dead, memory);
     system
         .process(process)
         .map_or(0, |process| process.memory())

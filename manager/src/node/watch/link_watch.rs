@@ -101,17 +101,18 @@ impl TimingTrack {
         warning_for: impl Fn(Duration) -> Option<TimingWarning>,
     ) -> Option<Event> {
         let with_margin = |time: Duration| time.saturating_add(time / ROOM);
-        let now = warning_for(round_trip);
-        match (self.raised, now) {
+        match (self.raised, warning_for(round_trip)) {
             (None, None) => None,
-            (Some(raised), Some(now)) if now.round_trip <= with_margin(raised.round_trip) => {
-                self.current = Some(now);
+            (Some(raised), Some(warning))
+                if warning.round_trip <= with_margin(raised.round_trip) =>
+            {
+                self.current = Some(warning);
                 None
             }
-            (_, Some(now)) => {
-                self.raised = Some(now);
-                self.current = Some(now);
-                Some(Event::TimingUnsafe { warning: now })
+            (_, Some(warning)) => {
+                self.raised = Some(warning);
+                self.current = Some(warning);
+                Some(Event::TimingUnsafe { warning })
             }
             (Some(_), None) => {
                 if let Some(still) = warning_for(with_margin(round_trip)) {

@@ -30,7 +30,9 @@ impl LogEnds {
             let mut position = 0;
             self.ends.retain(|_| {
                 position += 1;
-                position > ENDS_MAX / 2 || position % 2 == 1
+                let is_in_newer_half = position > ENDS_MAX / 2;
+                let is_odd = position % 2 == 1;
+                is_in_newer_half || is_odd
             });
         }
         self.ends.push_back((now, last));

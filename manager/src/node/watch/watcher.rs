@@ -135,7 +135,8 @@ impl Watcher {
     /// Returns whether the watcher's tasks have been started and are all still running.
     pub(crate) fn runs(&self) -> bool {
         let mut tasks = self.tasks();
-        tasks.try_join_next().is_none() && !tasks.is_empty()
+        let has_any_ended = tasks.try_join_next().is_some();
+        !has_any_ended && !tasks.is_empty()
     }
 
     pub(crate) fn events(&self) -> &Events {

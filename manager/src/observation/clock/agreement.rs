@@ -38,9 +38,11 @@ impl Range {
         let mut latest: Vec<u64> = samples.iter().map(|sample| sample.clock.latest).collect();
         earliest.sort_unstable();
         latest.sort_unstable();
+        // A majority consists of this many clocks and one more.
+        let half = nodes / 2;
         Some(Self {
-            earliest: *earliest.iter().nth_back(nodes / 2)?,
-            latest: *latest.get(nodes / 2)?,
+            earliest: *earliest.iter().nth_back(half)?,
+            latest: *latest.get(half)?,
         })
     }
 

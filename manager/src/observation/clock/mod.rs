@@ -239,6 +239,7 @@ impl ClusterClock {
                     retry = RETRY_PAUSE;
                     INTERVAL
                 } else {
+                    // The pause doubles from `RETRY_PAUSE` up to half of the interval.
                     retry = INTERVAL.min(2 * retry);
                     retry / 2
                 };

@@ -251,7 +251,10 @@ impl Findings {
             return own.unwrap_or_default();
         };
         replica.tried = Some(Instant::now());
-        replica.matched = mismatch.is_none().then_some(comparison.index);
+        replica.matched = match mismatch {
+            Some(_) => None,
+            None => Some(comparison.index),
+        };
         match own {
             Some(doubt) => state.own.insert(id, doubt),
             None => state.own.remove(&id),
@@ -352,7 +355,7 @@ impl Findings {
         let state = lock(&self.state);
         let is_outvoted_here =
             |mismatch: &Mismatch| mismatch.doubts.get(&self.me()) == Some(&Doubt::Outvoted);
-        // Prefer to describe a group in which this node is outvoted.
+        // The groups in which this node is outvoted sort first, and the name breaks ties.
         let first = state
             .mismatches
             .values()

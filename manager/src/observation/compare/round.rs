@@ -248,9 +248,11 @@ impl Participant {
             Step::Prepare { after } => {
                 self.has_taken_part.store(true, Ordering::Relaxed);
                 // This comparison spoils an earlier one, so it must not miss a digest that is failing.
+                // The last quarter of the leader's timeout is left for the response.
                 let patience = self.origin.config.ask_timeout * 3 / 4;
                 drop(timeout(patience, digests.taken()).await);
-                if !digests.request(*after) {
+                let is_accepted = digests.request(*after);
+                if !is_accepted {
                     return Err(SkipReason::Busy);
                 }
                 Ok(None)

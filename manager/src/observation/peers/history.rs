@@ -112,7 +112,9 @@ impl History {
             (1..=STRIKES_MAX).contains(&given_up.count),
             "the number of strikes is in range"
         );
-        now - given_up.latest < pause * 2_u32.pow(given_up.count - 1)
+        let doublings = given_up.count - 1;
+        let avoided_for = pause * 2_u32.pow(doublings);
+        now - given_up.latest < avoided_for
     }
 }
 

@@ -130,7 +130,8 @@ impl Table {
 
     fn reports_no_link(&self, from: u64, to: u64) -> bool {
         match self.links.get(&from) {
-            Some(links) => links.get(&to).is_some_and(Option::is_none),
+            // A link that is down has no uptime.
+            Some(links) => links.get(&to).is_some_and(|uptime| uptime.is_none()),
             None => self
                 .rows
                 .get(&from)

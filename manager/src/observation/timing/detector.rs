@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use super::limits::{PROBES_PER_TIMEOUT, ROUND_TRIP_MAX, TIMEOUT_ROUND_TRIPS};
 
+/// Each response lowers the remembered round-trip time by one part in this many.
+const DECAY_DIVISOR: u32 = 8;
+
 /// A failure detector for one peer, whose timeout follows the round-trip time.
 ///
 /// It measures silence in timer ticks rather than with a clock. While this process is paused or
@@ -49,7 +52,7 @@ impl Detector {
         // responses raise it further.
         let round_trip = round_trip.min(self.timeout() / 2);
         self.silent_ticks = 0;
-        self.round_trip -= self.round_trip / 8;
+        self.round_trip -= self.round_trip / DECAY_DIVISOR;
         self.observe(round_trip);
     }
 

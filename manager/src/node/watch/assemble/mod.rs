@@ -150,7 +150,8 @@ fn groups(
 /// Describes a group, apart from its verdict and its health.
 fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView {
     let goal = meta.groups.get(name);
-    // Prefer the newest term, because a partitioned leader may not know that it was replaced.
+    // Prefer a replica that has a membership, then the newest term, and then the longest log. The
+    // term matters because a partitioned leader may not know that it was replaced.
     let newest = by_node.values().copied().max_by_key(|replica| {
         let has_membership = !replica.status.voters.is_empty();
         (has_membership, term(replica), replica.status.last_log_index)
@@ -161,10 +162,14 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
         .filter(|(_, replica)| replica.leads())
         .max_by_key(|&(_, replica)| term(replica));
     let members = members(by_node, leader, newest, goal);
-    let id = newest.map(|group| group.status.id.get());
+    let id = match (goal, newest) {
+        (Some(goal), _) => goal.id,
+        (None, Some(replica)) => replica.status.id.get(),
+        (None, None) => 0,
+    };
     GroupView {
         name: name.clone(),
-        id: goal.map(|goal| goal.id).or(id).unwrap_or(0),
+        id,
         leader: leader.map(|(node, _)| node),
         term: newest.map_or_else(String::new, |group| group.status.term.clone()),
         last_log_index: leader.and_then(|(_, group)| group.status.last_log_index),

@@ -28,9 +28,12 @@ impl Observations {
     ) {
         let table = &mut self.table;
         for (&node, report) in reports {
-            let links = report
+            let reported = match report {
+                Ok(report) => report.links.as_slice(),
+                Err(_) => &[],
+            };
+            let links = reported
                 .iter()
-                .flat_map(|report| &report.links)
                 .filter_map(|link| match link.standing {
                     LinkStanding::Up => Some((link.peer, Some(link.since))),
                     LinkStanding::Down(_) | LinkStanding::Parked(_) => Some((link.peer, None)),
@@ -70,14 +73,16 @@ impl Observations {
         let is_serving = has_leader
             || replicas.is_empty()
             || vitals.is_some_and(|vitals| vitals.serves(&group.name));
-        let is_current = has_responded
-            && member.liveness != Liveness::Dead
-            && self
-                .lag_max
+        let keeps_up = || {
+            self.lag_max
                 .is_none_or(|lag_max| member.lag <= Some(lag_max))
-            && !vitals.is_some_and(|vitals| vitals.reports(SymptomKind::Restored));
+        };
+        let is_restored = || vitals.is_some_and(|vitals| vitals.reports(SymptomKind::Restored));
+        let is_current =
+            has_responded && member.liveness != Liveness::Dead && keeps_up() && !is_restored();
 
-        let trouble = if member.failure.is_some() || (has_responded && !has_data) {
+        let is_empty = has_responded && !has_data;
+        let trouble = if member.failure.is_some() || is_empty {
             Trouble::Failed
         } else if !is_serving {
             Trouble::Stuck
