@@ -85,7 +85,8 @@ fn parse(text: &str) -> Result<BTreeMap<NodeId, PeerAddress>, NodeListError> {
         let address = address
             .parse()
             .map_err(|source| NodeListError::Address { line, source })?;
-        if nodes.insert(node, address).is_some() {
+        let previous = nodes.insert(node, address);
+        if previous.is_some() {
             return Err(NodeListError::Twice { line, node });
         }
     }

@@ -33,6 +33,7 @@ fn invalid(why: &str) -> io::Error {
 }
 
 fn decode(bytes: Vec<u8>) -> Option<String> {
+    // UTF-16 starts with a two-byte mark that gives its byte order.
     let decode_unit = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,

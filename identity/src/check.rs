@@ -280,16 +280,23 @@ const RSA_BITS_MIN: usize = 2_048;
 /// Checks that the certificate's public key has a supported type and is large enough. TLS would
 /// refuse an unsuitable key too, but would only report a bad signature instead of the real reason.
 fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> {
+    /// The size of a DER header in the short form: a tag and one length byte.
+    const SHORT_HEADER_BYTES: usize = 2;
+    /// The bit of the first length byte that selects DER's long form. The other bits then give the
+    /// number of length bytes that follow.
+    const LONG_FORM: u8 = 0x80;
+
     let der = certificate.subject_public_key_info();
-    // The algorithm identifier follows the outer sequence's header and its own two-byte header.
-    let header = match der.get(1) {
-        // In DER's long form, the low bits give the number of length bytes that follow.
-        Some(length) if length & 0x80 != 0 => 2 + usize::from(length & 0x7f),
-        _ => 2,
+    let outer_header_bytes = match der.get(1) {
+        Some(&length) if length & LONG_FORM != 0 => {
+            SHORT_HEADER_BYTES + usize::from(length & !LONG_FORM)
+        }
+        _ => SHORT_HEADER_BYTES,
     };
+    // The algorithm identifier follows the outer sequence's header and its own short header.
+    let start = outer_header_bytes + SHORT_HEADER_BYTES;
     let known = algorithms().iter().any(|algorithm| {
         let identifier = algorithm.public_key_alg_id();
-        let start = header + 2;
         let found = der.get(start..start + identifier.len());
         found == Some(&*identifier)
     });
@@ -345,7 +352,9 @@ pub(crate) fn read_identity(
     certificate: &EndEntityCert<'_>,
 ) -> Result<NodeIdentity, CertificateRefusal> {
     // Count the URIs with both parsers, because webpki skips some of them.
-    let found = check_names(der)?.max(certificate.valid_uri_names().count());
+    let x509_uris = check_names(der)?;
+    let webpki_uris = certificate.valid_uri_names().count();
+    let found = x509_uris.max(webpki_uris);
     if found == 0 {
         return Err(CertificateRefusal::NoUri);
     }

@@ -310,7 +310,11 @@ pub(crate) fn read_file(
 fn exposed(metadata: &Metadata) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
     let mode = metadata.mode() & 0o777;
-    (mode & 0o077 != 0).then_some(mode)
+    let group_and_other_bits = mode & 0o077;
+    if group_and_other_bits == 0 {
+        return None;
+    }
+    Some(mode)
 }
 
 /// Returns `None`, because permissions are not checked on this platform. The operator must protect

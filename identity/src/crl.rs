@@ -88,9 +88,9 @@ impl RevocationList {
             && self.list.issuing_distribution_point() == older.list.issuing_distribution_point()
     }
 
-    /// Returns whether the CA issued this CRL in the knowledge of `other`. The numbers decide if
-    /// there are any, because a CA that was restored from a backup repeats its numbers with later
-    /// dates.
+    /// Returns whether this CRL is a successor of `other`. If both have a CRL number, the numbers
+    /// decide and the dates do not, because a CA that was restored from a backup repeats its numbers
+    /// with later dates.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
         match (self.number, other.number) {
             (Some(own_number), Some(other_number)) => own_number > other_number,

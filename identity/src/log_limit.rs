@@ -39,7 +39,10 @@ impl LogLimit {
             return Some(asked.saturating_sub(LINES_PER_SECOND));
         }
         let before = self.asked.fetch_add(1, Ordering::AcqRel);
-        (before < LINES_PER_SECOND).then_some(0)
+        if before >= LINES_PER_SECOND {
+            return None;
+        }
+        Some(0)
     }
 }
 

@@ -89,15 +89,20 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
                 })?;
             // Probe the type with an empty buffer first, so that unwanted bytes stay in `der` and
             // are zeroed.
-            if T::from_pem(kind, Vec::new()).is_some() {
-                objects.extend(T::from_pem(kind, mem::take(&mut *der)));
+            let is_wanted = T::from_pem(kind, Vec::new()).is_some();
+            if is_wanted {
+                let bytes = mem::take(&mut *der);
+                if let Some(object) = T::from_pem(kind, bytes) {
+                    objects.push(object);
+                }
             }
         }
         rest = after_section.trim_start_matches(is_blank);
     }
 
-    // Detect binary input: a DER sequence with a multi-byte length.
-    if !has_decoded_section && matches!(pem, [0x30, 0x80..=0xff, ..]) {
+    // Binary input starts with the tag of a DER sequence and a multi-byte length.
+    let looks_like_der = matches!(pem, [0x30, 0x80..=0xff, ..]);
+    if !has_decoded_section && looks_like_der {
         return Err(InvalidPem::Binary);
     }
     Ok(objects)
@@ -113,6 +118,8 @@ pub fn is_encrypted(pem: &[u8]) -> bool {
 fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     /// "BEGIN" in UTF-16. The pattern matches both byte orders.
     const WIDE: &[u8] = b"B\0E\0G\0I\0N";
+    /// "BEGIN" in UTF-8.
+    const NARROW: &[u8] = b"BEGIN";
 
     let mut wide_offsets = pem
         .windows(WIDE.len())
@@ -125,10 +132,11 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
         // Concatenating files with `cat` can mix encodings, and no single decoding can read the
         // result.
         let mixes_byte_orders = wide_offsets.any(|offset| offset % 2 != first % 2);
-        if mixes_byte_orders || pem.windows(5).any(|window| window == b"BEGIN") {
+        if mixes_byte_orders || pem.windows(NARROW.len()).any(|window| window == NARROW) {
             return Err(InvalidPem::MixedEncodings);
         }
 
+        // In big-endian text, each letter follows a zero byte, so the pattern starts at an odd offset.
         let read_unit = if first % 2 == 0 {
             u16::from_le_bytes
         } else {
@@ -207,8 +215,9 @@ fn decode_section(
     body: &str,
 ) -> Result<(SectionKind, Zeroizing<Vec<u8>>), rustls_pki_types::pem::Error> {
     let label = modern_label(label);
-    let markers = BEGIN.len() + END.len() + 2 * (label.len() + DASHES.len() + 1);
-    let mut text = Zeroizing::new(String::with_capacity(body.len() + markers));
+    let begin_line = BEGIN.len() + label.len() + DASHES.len() + "\n".len();
+    let end_line = "\n".len() + END.len() + label.len() + DASHES.len();
+    let mut text = Zeroizing::new(String::with_capacity(begin_line + body.len() + end_line));
     text.extend([BEGIN, label, DASHES, "\n"]);
     text.extend(body.split(is_blank));
     text.extend(["\n", END, label, DASHES]);
@@ -240,7 +249,7 @@ fn is_broken_marker(text: &str) -> bool {
     let is_marker = words
         .next()
         .is_some_and(|word| word.eq_ignore_ascii_case("BEGIN") || word.eq_ignore_ascii_case("END"));
-    // The longest label has three words.
+    // The longest label has three words, so a fourth word is enough to rule out every label.
     let label: Vec<String> = words.take(4).map(str::to_ascii_uppercase).collect();
     is_marker && is_known(&label.join(" "))
 }

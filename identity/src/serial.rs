@@ -41,15 +41,17 @@ impl FromStr for Serial {
     type Err = InvalidSerial;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let digits_max = 2 * Self::MAX_BYTES;
         let digits: Vec<u32> = text
             .chars()
             .filter(|character| *character != ':')
             // Stop early, so that an overlong input costs no more than the longest valid number.
-            .take(2 * Self::MAX_BYTES + 1)
+            .take(digits_max + 1)
             .map(|character| character.to_digit(16))
             .collect::<Option<_>>()
             .ok_or(InvalidSerial)?;
-        if digits.is_empty() || digits.len() > 2 * Self::MAX_BYTES || digits.len() % 2 == 1 {
+        let has_half_byte = digits.len() % 2 == 1;
+        if digits.is_empty() || digits.len() > digits_max || has_half_byte {
             return Err(InvalidSerial);
         }
 

@@ -193,10 +193,10 @@ impl GroupStatus {
         // Clone immediately, because holding the borrowed value blocks the group.
         let metrics = open.raft().metrics().borrow_watched().clone();
         let state = host.store().state(group)?;
-        let is_led = health
+        let is_leaderless = health
             .groups_without_leader
             .binary_search(open.name())
-            .is_err();
+            .is_ok();
         Ok(Self {
             group,
             state: match metrics.state {
@@ -207,7 +207,11 @@ impl GroupStatus {
                 ServerState::Shutdown => "shutdown",
             },
             term: metrics.current_term,
-            leader: if is_led { metrics.current_leader } else { None },
+            leader: if is_leaderless {
+                None
+            } else {
+                metrics.current_leader
+            },
             last_log: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
             applied: state.applied.map(|id| id.index),

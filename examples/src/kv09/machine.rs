@@ -77,11 +77,11 @@ impl GroupMachine {
     /// Reads the metadata and all rows in one transaction, so that they are consistent.
     fn content(&self) -> io::Result<Content> {
         let read = || {
-            let read = self.store.read()?;
-            let records = read.open_table(RECORDS)?;
+            let transaction = self.store.read()?;
+            let records = transaction.open_table(RECORDS)?;
             let applied = records.get((self.group, MACHINE))?;
             let applied = applied.map(|row| row.value().to_vec());
-            let table = read.open_table(DATA)?;
+            let table = transaction.open_table(DATA)?;
             let rows = table.range(all(self.group))?;
             let rows = rows.map(|row| {
                 let (key, value) = row?;

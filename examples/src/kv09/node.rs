@@ -153,8 +153,9 @@ async fn start(
     let serving = serve(transport, group, raft.clone(), MemorySnapshots::new())?;
     // Each node bootstraps its share of the groups and initially leads them. A group whose log has
     // entries is already bootstrapped. Unlike the manager, this does not detect a lost disk.
-    let bootstrap_node = usize::try_from(number).unwrap_or(0) % config.nodes.len();
-    if config.nodes.keys().nth(bootstrap_node) == Some(&config.node) {
+    let position = usize::try_from(number).unwrap_or(0) % config.nodes.len();
+    let is_bootstrap_node = config.nodes.keys().nth(position) == Some(&config.node);
+    if is_bootstrap_node {
         let is_initialized = raft
             .is_initialized()
             .await

@@ -111,8 +111,9 @@ fn name_of(step: ChangeStep) -> String {
 
 impl ChangeObserver for AbortAt {
     fn at(&self, point: ChangePoint) -> BoxFuture<'static, ()> {
-        let is_group = self.group.is_none() || self.group == point.group;
-        if self.done == point.done && self.step == point.step && is_group {
+        let matches_group = self.group.is_none() || self.group == point.group;
+        let matches_step = self.step == point.step && self.done == point.done;
+        if matches_step && matches_group {
             tracing::warn!(target: "quicraft::kv", %point, "aborting at the requested point");
             std::process::abort();
         }

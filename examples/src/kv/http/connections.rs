@@ -111,7 +111,10 @@ impl Connections {
         while lock(&self.open.by_number).len() >= limit {
             let released = self.open.released.notified();
             self.longest_idle()?.close();
-            timeout(EVICTION_WAIT, released).await.ok()?;
+            let has_timed_out = timeout(EVICTION_WAIT, released).await.is_err();
+            if has_timed_out {
+                return None;
+            }
         }
         let connection = Connection(Arc::new(Mutex::new(Activity {
             requests: 0,
@@ -135,7 +138,10 @@ impl Connections {
             .values()
             .map(|connection| (connection.idle_for(now), connection))
             .max_by_key(|&(idle, _)| idle)?;
-        (idle >= EVICTION_IDLE_MIN).then(|| connection.clone())
+        if idle < EVICTION_IDLE_MIN {
+            return None;
+        }
+        Some(connection.clone())
     }
 
     /// Closes the connections that have exceeded the idle timeout.

@@ -102,10 +102,10 @@ pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusa
     if store.layout() == Layout::LogsInFiles {
         return Ok(Json(Logs { logs: "in files" }));
     }
-    if manager
+    let are_all_upgraded = manager
         .lowest_release()
-        .is_none_or(|lowest| lowest < RELEASE)
-    {
+        .is_some_and(|lowest| lowest >= RELEASE);
+    if !are_all_upgraded {
         let error = "a node runs an earlier release or has not been seen yet; upgrade and start \
                      all nodes first, because the move cannot be undone";
         return Err(Refusal::new(StatusCode::CONFLICT, error));

@@ -135,7 +135,8 @@ impl Applier {
     fn put(&mut self, row: &[u8], value: &[u8], is_awaited: bool) -> Result<bool, StoreError> {
         match self.memtables.put(row, Some(value)) {
             Some(existed) => Ok(existed),
-            None => Ok(is_awaited && self.stored_size(row)?.is_some()),
+            None if is_awaited => Ok(self.stored_size(row)?.is_some()),
+            None => Ok(false),
         }
     }
 

@@ -87,11 +87,8 @@ impl Group {
         }
 
         let generations = generations(&tx, id)?;
-        let newest = generations
-            .last()
-            .copied()
-            .unwrap_or(0)
-            .max(state.generation);
+        let newest_stored = generations.last().copied().unwrap_or(0);
+        let newest = newest_stored.max(state.generation);
         leftover.generations = generations
             .into_iter()
             .filter(|&generation| generation != state.generation)

@@ -59,7 +59,8 @@ impl Counted {
     const fn is_due(&self, entries: u64) -> bool {
         let is_long = self.entries >= entries || self.bytes >= LOG_BYTES;
         let has_shrunk = self.deleted >= DELETED_BYTES_MIN && self.deleted >= self.held / 2;
-        (is_long && self.bytes >= self.snapshot_bytes) || has_shrunk
+        let has_outgrown_snapshot = self.bytes >= self.snapshot_bytes;
+        (is_long && has_outgrown_snapshot) || has_shrunk
     }
 }
 

@@ -132,7 +132,9 @@ struct Piece {
 
 impl Piece {
     fn add(&mut self, (entry, responder): EntryResponder<TypeConfig>) {
-        self.changes_cluster |= matches!(&entry.payload, EntryPayload::Normal(Command::Meta(_)));
+        if matches!(&entry.payload, EntryPayload::Normal(Command::Meta(_))) {
+            self.changes_cluster = true;
+        }
         self.bytes += match &entry.payload {
             EntryPayload::Normal(Command::Put { key, value }) => key.len() + value.len(),
             EntryPayload::Normal(Command::Delete { key }) => key.len(),

@@ -26,6 +26,10 @@ const PAGE_BYTES: usize = 4096;
 /// allocation for each key and value would slow down the writer thread.
 const BLOCK_BYTES: usize = 64 * 1024;
 
+/// The size in bytes above which a key or value gets its own allocation, since it would leave much
+/// of each block unused.
+const SHARED_BYTES_MAX: usize = BLOCK_BYTES / 16;
+
 /// Rows by key. A value of `None` marks a deletion.
 type Rows = HashMap<Bytes, Option<Bytes>>;
 
@@ -148,8 +152,7 @@ impl Tables {
     /// Returns a copy of `bytes`. The data is copied because a reference to the original could keep
     /// a much larger request buffer in memory.
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // Large values get their own allocation, since they would leave much of each block unused.
-        if bytes.len() > BLOCK_BYTES / 16 {
+        if bytes.len() > SHARED_BYTES_MAX {
             return Bytes::copy_from_slice(bytes);
         }
         if self.block.capacity() < bytes.len() {
@@ -166,8 +169,12 @@ impl Tables {
     /// Larger batches are more efficient, because rows are scattered over the database and a small
     /// batch modifies almost as many pages as a large batch.
     fn is_full(&self, limit: usize) -> bool {
-        let are_many = self.rows.len() as u64 >= self.stored / 4;
-        self.bytes >= limit && (are_many || self.bytes / MEMTABLE_GROWTH >= limit)
+        if self.bytes < limit {
+            return false;
+        }
+        let has_enough_rows = self.rows.len() as u64 >= self.stored / 4;
+        let is_fully_grown = self.bytes / MEMTABLE_GROWTH >= limit;
+        has_enough_rows || is_fully_grown
     }
 }
 
@@ -213,10 +220,12 @@ impl MemTables {
         tables.bytes = tables.bytes.saturating_add(bytes);
         let key = tables.copy(row);
         let value = value.map(|value| tables.copy(value));
-        match tables.rows.insert(key, value) {
-            Some(old) => Some(old.is_some()),
-            None => tables.frozen.as_ref()?.rows.get(row).map(Option::is_some),
+        if let Some(old) = tables.rows.insert(key, value) {
+            return Some(old.is_some());
         }
+        let frozen = tables.frozen.as_ref()?;
+        let old = frozen.rows.get(row)?;
+        Some(old.is_some())
     }
 
     /// Records that `group` has applied new entries, so that its applied state is included in the

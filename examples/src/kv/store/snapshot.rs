@@ -292,7 +292,8 @@ impl<R: Read> SnapshotReader<R> {
             rows: 0,
             header,
         };
-        if reader.take::<8>()? != *MAGIC {
+        let magic: [u8; 8] = reader.take()?;
+        if magic != *MAGIC {
             return Err(ReadError::Magic);
         }
         let length = u32::from_le_bytes(reader.take()?);
@@ -327,7 +328,8 @@ impl<R: Read> SnapshotReader<R> {
             });
         }
         let hash = self.hasher.finalize();
-        if self.take::<32>()? != *hash.as_bytes() {
+        let stored_hash: [u8; 32] = self.take()?;
+        if stored_hash != *hash.as_bytes() {
             return Err(ReadError::Hash);
         }
         let mut next_byte = [0];

@@ -92,12 +92,12 @@ struct Verified<B> {
 /// number and checksum of each page. The checksum is [`UNKNOWN`] if `bytes` holds only part of the
 /// page.
 fn pages(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, u32)> {
-    let first = usize::try_from(offset / PAGE as u64).unwrap_or(usize::MAX);
+    let first_page = usize::try_from(offset / PAGE as u64).unwrap_or(usize::MAX);
     let skipped = usize::try_from(offset % PAGE as u64).unwrap_or(0);
     let head_length = bytes.len().min(PAGE - skipped);
     let (head, rest) = bytes.split_at(head_length);
     let pieces = std::iter::once(head).chain(rest.chunks(PAGE));
-    (first..).zip(pieces.map(checksum))
+    (first_page..).zip(pieces.map(checksum))
 }
 
 /// Returns the checksum of a whole page, or [`UNKNOWN`] if `piece` is only part of one.

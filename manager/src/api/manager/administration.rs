@@ -263,7 +263,8 @@ impl RaftManager {
     /// Returns the total size of this node's replicas, if it can be measured in time.
     pub(super) fn data_bytes(&self, deadline: Instant) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
-            // The sizes may have to be read from a disk that is stalled.
+            // The sizes may have to be read from a disk that is stalled, so allow only a quarter of
+            // the remaining time.
             let limit = deadline.saturating_duration_since(Instant::now()) / 4;
             let runtime = self.runtime().ok()?;
             let sizes = tokio::time::timeout(limit, runtime.replicas.sizes()).await;

@@ -133,7 +133,7 @@ impl RaftManager {
     ) -> BoxFuture<'_, Vec<GroupResult<Comparison>>> {
         Box::pin(async move {
             let directory = self.directory();
-            let is_all = groups == GroupSelection::All;
+            let is_selected_by_name = groups != GroupSelection::All;
             let names = match groups {
                 GroupSelection::All => directory
                     .all()
@@ -153,12 +153,13 @@ impl RaftManager {
                 if meta.as_ref() != Some(group) {
                     return true;
                 }
+                // Unless the meta group was selected by name, it is reported only if it differs.
                 let Ok(comparison) = result else {
-                    return !is_all;
+                    return is_selected_by_name;
                 };
                 // Versions up to 0.1.5 provide no digest of this group.
                 comparison.omit_members_without_digests();
-                !is_all || !comparison.is_match()
+                is_selected_by_name || !comparison.is_match()
             });
             results
         })

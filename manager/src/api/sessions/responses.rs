@@ -18,9 +18,13 @@ pub(super) struct Responses<R> {
 /// The capacity below which a queue never gives memory back.
 const KEPT_CAPACITY: usize = 64;
 
+/// A queue gives memory back once its capacity exceeds its length by this factor.
+const SHRINK_FACTOR: usize = 8;
+
 impl<R> Responses<R> {
     pub(super) fn get(&self, sequence: u64) -> Option<&R> {
-        let (_, response) = &self.queue[self.position(sequence).ok()?];
+        let position = self.position(sequence).ok()?;
+        let (_, response) = &self.queue[position];
         Some(response)
     }
 
@@ -44,9 +48,11 @@ impl<R> Responses<R> {
         {
             self.queue.pop_front();
         }
-        if self.queue.capacity() > KEPT_CAPACITY.max(8 * self.queue.len()) {
-            self.queue
-                .shrink_to(KEPT_CAPACITY.max(2 * self.queue.len()));
+        let length = self.queue.len();
+        let capacity_max = KEPT_CAPACITY.max(SHRINK_FACTOR * length);
+        if self.queue.capacity() > capacity_max {
+            // Leave room for the queue to double.
+            self.queue.shrink_to(KEPT_CAPACITY.max(2 * length));
         }
     }
 

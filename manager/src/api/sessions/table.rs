@@ -193,7 +193,8 @@ impl<R> SessionTable<R> {
                 Delivery::Stale
             };
         };
-        if id.sequence.saturating_add(window) <= client.highest || id.sequence == 0 {
+        let is_before_window = id.sequence.saturating_add(window) <= client.highest;
+        if is_before_window || id.sequence == 0 {
             return Delivery::Stale;
         }
         let Some(response) = client.answers.get(id.sequence) else {

@@ -31,13 +31,13 @@ impl Controller {
     pub(super) async fn audit_periodically(&self) {
         let cluster = &self.cluster;
         let config = cluster.config();
-        let delay = config.rebalance_delay.max(config.watch_interval);
+        let base_delay = config.rebalance_delay.max(config.watch_interval);
         let mut changes = cluster.meta.changes();
-        let mut pause = delay;
+        let mut pause = base_delay;
         let mut undone = None;
         while !cluster.stop.is_cancelled() {
             // A call that has just changed a record is probably still at work, unless it was stopped.
-            let delay = scan_interval(delay, cluster.meta.state().groups.len());
+            let delay = scan_interval(base_delay, cluster.meta.state().groups.len());
             let newly_undone = changes.wait_for(|state| last_undone(state) != undone);
             drop(timeout(delay, newly_undone).await);
             sleep(config.retry_max).await;
@@ -90,12 +90,16 @@ impl Controller {
             // Without recorded operations, a difference may be a step of a call on another node.
             let is_placed =
                 state.replication_factor(name).is_some() || state.spread_settings(name).is_some();
-            if (is_placed || state.records_operations())
-                && state.replica_move(name).is_none()
-                && state.operations.rebuild_in(name).is_none()
-                && !self.cluster.progress.is_unused(state, name)
-                && !self.matches_here(name, record)
-            {
+            let is_audited = is_placed || state.records_operations();
+            if !is_audited {
+                continue;
+            }
+            let is_changing =
+                state.replica_move(name).is_some() || state.operations.rebuild_in(name).is_some();
+            if is_changing || self.cluster.progress.is_unused(state, name) {
+                continue;
+            }
+            if !self.matches_here(name, record) {
                 due.push(name.clone());
             }
         }
@@ -111,8 +115,10 @@ impl Controller {
         let sample = group.sample();
         let status = &sample.status;
         let has_leader = sample.has_leader.unwrap_or_else(|| status.leader.is_some());
-        has_leader
-            && sample.voter_sets.iter().eq([&record.voters])
-            && status.learners.iter().eq(&record.learners)
+        // A joint membership has two sets of voters, and never matches.
+        let [voters] = sample.voter_sets.as_slice() else {
+            return false;
+        };
+        has_leader && *voters == record.voters && status.learners.iter().eq(&record.learners)
     }
 }

@@ -80,7 +80,8 @@ impl Controller {
         let mut pause = config.rebalance_delay.max(config.watch_interval);
         loop {
             rest.wait(Instant::now() + pause).await;
-            if self.balance(state, rest, is_calm).await {
+            let were_even = self.balance(state, rest, is_calm).await;
+            if were_even {
                 return;
             }
             pause = PAUSE_MAX.min(pause * 2);

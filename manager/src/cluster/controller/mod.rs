@@ -38,7 +38,11 @@ impl Controller {
         let cluster = &self.cluster;
         let mut gauges = StateGauges::new();
         let mut wait_until_leading_is = async |desired: bool| {
-            while (meta.leader() == Some(cluster.me())) != desired {
+            loop {
+                let is_leading = meta.leader() == Some(cluster.me());
+                if is_leading == desired {
+                    break;
+                }
                 let state = cluster.meta.state();
                 gauges.update(&state, &cluster.progress);
                 if state.replication.is_some() {

@@ -45,7 +45,8 @@ impl Controller {
                     Intent::Drain { .. } => true,
                     _ => now - *last_attended >= TAKEOVER_AFTER,
                 };
-                if is_due && busy.insert(id) {
+                if is_due && !busy.contains(&id) {
+                    busy.insert(id);
                     attempts.push(Box::pin(self.attempt_operation(operation.clone())));
                 }
             }

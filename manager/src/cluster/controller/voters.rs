@@ -127,8 +127,11 @@ impl Controller {
             }
             drop(state);
 
-            if !steps.is_empty() && !self.record(steps).await {
-                latest = None;
+            if !steps.is_empty() {
+                let is_recorded = self.record(steps).await;
+                if !is_recorded {
+                    latest = None;
+                }
             }
             self.continue_moves(&mut work);
             pause_after_scan(Scan::Records, groups).await;
@@ -177,9 +180,11 @@ impl Controller {
             .into_iter()
             .map(|group| (group, Vec::new()));
         for (group, commands) in commands.into_iter().chain(unmatched) {
-            if work.busy.len() < self.cluster.config().parallelism
-                && work.busy.insert(group.clone())
-            {
+            if work.busy.len() >= self.cluster.config().parallelism {
+                continue;
+            }
+            let was_idle = work.busy.insert(group.clone());
+            if was_idle {
                 work.unmatched.remove(&group);
                 work.attempts.spawn(self.attempt(group, None, commands));
             }
@@ -197,7 +202,8 @@ impl Controller {
         };
 
         for (group, &moving) in &replication.moves {
-            if !work.busy.insert(group.clone()) {
+            let was_idle = work.busy.insert(group.clone());
+            if !was_idle {
                 continue;
             }
             let mut commands = Vec::new();
@@ -307,7 +313,8 @@ impl Controller {
             return Some((group, MoveStep::Advance(moving)));
         };
 
-        let is_for_move = |node, stage| stage == CopyStage::Saving || Some(node) == to;
+        let is_for_move =
+            |reporter, copy_stage| copy_stage == CopyStage::Saving || Some(reporter) == to;
         let copied = state
             .groups
             .get(&group)
@@ -367,10 +374,10 @@ impl Work {
             return Stall::default();
         };
         let lag = progress.lag.get(&to).copied().flatten();
-        let last_index = progress
-            .last_log_index
-            .zip(lag)
-            .map(|(last, lag)| last.saturating_sub(lag));
+        let last_index = match (progress.last_log_index, lag) {
+            (Some(last), Some(lag)) => Some(last.saturating_sub(lag)),
+            _ => None,
+        };
         let has_responded = progress.since_acked.get(&to).is_some_and(Option::is_some);
         let reached = Reached {
             last_index,

@@ -3,6 +3,7 @@
 //! Building one snapshot at a time keeps the extra load on the disks low. A group that this node
 //! does not host is read from one of the group's members.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -56,7 +57,10 @@ pub(crate) fn write_backup<'a>(
         };
         // The meta group comes first.
         let mut groups: Vec<_> = state.groups.iter().collect();
-        groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
+        groups.sort_by_key(|(name, _)| {
+            let is_meta = Some(*name) == state.meta.as_ref();
+            Reverse(is_meta)
+        });
 
         let mut writer = Writer::start(&mut output, header, limit).await?;
         for (name, record) in groups {
@@ -84,6 +88,17 @@ pub(crate) fn write_backup<'a>(
     })
 }
 
+/// The order in which members are asked for a snapshot. The fields are compared from top to bottom,
+/// and `false` comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SourceOrder<R> {
+    rank: R,
+    is_arriving: bool,
+    /// A replica that is being moved may still be empty, or may soon be deleted.
+    is_moving: bool,
+    is_remote: bool,
+}
+
 /// Opens an up-to-date snapshot of a group on the first member that can provide one. Among the
 /// members with the best rank, this node is tried first.
 async fn snapshot(
@@ -107,8 +122,9 @@ async fn snapshot(
         .iter()
         .filter(|&&voter| !table.is_up(voter) && table.is_reported_down(voter))
         .count();
+    let is_majority_down = down * 2 > record.voters.len();
     // Each member would wait for a leader first, and many groups may be in the same situation.
-    if is_partial && down * 2 > record.voters.len() {
+    if is_partial && is_majority_down {
         return Err(BackupError::Group {
             group: name.clone(),
             reason: "most of its voters are down".to_owned(),
@@ -117,14 +133,11 @@ async fn snapshot(
 
     let rank = |node| Rank::of(&state, &table, name, GroupId::new(record.id), node);
     let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
-    members.sort_by_key(|&node| {
-        (
-            rank(node).as_source(),
-            state.is_arriving(name, node),
-            // A replica that is being moved may still be empty, or may soon be deleted.
-            state.is_moving(name, node),
-            node != cluster.me(),
-        )
+    members.sort_by_key(|&node| SourceOrder {
+        rank: rank(node).as_source(),
+        is_arriving: state.is_arriving(name, node),
+        is_moving: state.is_moving(name, node),
+        is_remote: node != cluster.me(),
     });
 
     let patience = Patience {

@@ -31,7 +31,8 @@ pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
         sleep(pause).await;
         pause *= 2;
         sleep(local.findings.take_spent() * PAUSE_FACTOR).await;
-        // A wrong verdict should end soon, but a right one must not displace the other groups.
+        // Every second round prefers the replicas that are in doubt. A wrong verdict then ends soon,
+        // and a correct verdict does not displace the other groups.
         rechecks = !rechecks;
         let Some((id, group)) = next_group(&local, rechecks) else {
             continue;
@@ -44,6 +45,15 @@ pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
     }
 }
 
+/// The order in which groups are compared. The fields are compared from top to bottom, and `false`
+/// and `None` come first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ComparisonOrder {
+    can_wait: bool,
+    last_tried: Option<Instant>,
+    tie_breaker: u64,
+}
+
 /// Returns the group that has waited longest, among those that have changed since they last
 /// matched. If `rechecks` is `true`, those in which this node's replica is in doubt come first.
 fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClient)> {
@@ -54,7 +64,11 @@ fn next_group(local: &LocalGroups, rechecks: bool) -> Option<(GroupId, GroupClie
         |id: GroupId| shard_hash(&[id.get().to_le_bytes(), local.me().to_le_bytes()].concat());
     let doubts = local.findings.own_doubts();
     let is_urgent = |id: GroupId| rechecks && doubts.contains_key(&id.get());
-    replicas.sort_by_cached_key(|(id, replica)| (!is_urgent(*id), replica.tried, order(*id)));
+    replicas.sort_by_cached_key(|(id, replica)| ComparisonOrder {
+        can_wait: !is_urgent(*id),
+        last_tried: replica.tried,
+        tie_breaker: order(*id),
+    });
 
     for (id, replica) in replicas {
         let Ok(Hosted { group, client }) = local.hosted(&replica.name) else {

@@ -352,7 +352,14 @@ impl Exports {
         // An open snapshot file occupies disk space even after it has been replaced.
         let exports = Arc::downgrade(self);
         let close_when_idle = async move {
-            while exports.upgrade().is_some_and(|exports| exports.retain(key)) {
+            loop {
+                let is_open = match exports.upgrade() {
+                    Some(exports) => exports.retain(key),
+                    None => false,
+                };
+                if !is_open {
+                    break;
+                }
                 sleep(EXPORT_IDLE).await;
             }
         };
@@ -364,9 +371,10 @@ impl Exports {
     /// open.
     fn retain(&self, key: Key) -> bool {
         let mut open = lock(&self.open);
-        let used = open
-            .get(&key)
-            .is_some_and(|export| export.used.swap(false, Ordering::Relaxed));
+        let used = match open.get(&key) {
+            Some(export) => export.used.swap(false, Ordering::Relaxed),
+            None => false,
+        };
         if !used {
             open.remove(&key);
         }
