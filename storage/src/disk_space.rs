@@ -30,10 +30,8 @@ impl DiskSpace {
     /// Adds the use of the disk's inodes. A limit of 0 means that the limit is unknown.
     #[must_use]
     pub fn with_inodes(self, inodes: Usage) -> Self {
-        Self {
-            inodes: (inodes.limit > 0).then_some(inodes),
-            ..self
-        }
+        let inodes = if inodes.limit > 0 { Some(inodes) } else { None };
+        Self { inodes, ..self }
     }
 
     /// Measures the file system that holds `path`.

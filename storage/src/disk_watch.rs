@@ -23,6 +23,18 @@ use crate::progress::Meters;
 use crate::restart::RestartChecks;
 use crate::{CopyProgress, CopyStage, DiskSpace, SnapshotErrors, Usage};
 
+/// The default reserve of bytes is at most the size of the disk divided by this value.
+const RESERVE_BYTES_DIVISOR: u64 = 3;
+
+/// The reserve of inodes is at most their limit divided by this value.
+const RESERVE_INODES_DIVISOR: u64 = 20;
+
+/// Refused writes resume once the reserve is exceeded by its size divided by this value.
+const RESUME_MARGIN_DIVISOR: u64 = 8;
+
+/// A [`Margin::HalfReserve`] is at most the size of the file times this value.
+const SMALL_FILE_MARGIN_FACTOR: u64 = 4;
+
 /// Tracks the free space of one disk, and the operations that are running on it. May be cloned to
 /// obtain another handle to the same state.
 ///
@@ -99,7 +111,8 @@ impl DiskLevel {
     fn new(space: DiskSpace, reserve: Option<u64>) -> Self {
         Self {
             free: space.free,
-            reserve: reserve.unwrap_or_else(|| RESERVE_BYTES.min(space.total / 3)),
+            reserve: reserve
+                .unwrap_or_else(|| RESERVE_BYTES.min(space.total / RESERVE_BYTES_DIVISOR)),
             inodes: space.inodes,
         }
     }
@@ -119,21 +132,30 @@ impl DiskLevel {
             return false;
         };
         let reserve = inode_reserve(inodes);
-        let margin = if is_low { reserve / 8 } else { 0 };
+        let margin = if is_low {
+            reserve / RESUME_MARGIN_DIVISOR
+        } else {
+            0
+        };
         inodes.free() < reserve + margin
     }
 
     /// Returns the free space that writes need. Refused writes resume only at an eighth above the
     /// reserve, so that they do not stop and start with every measurement.
     pub const fn needed(self, is_low: bool) -> u64 {
-        let margin = if is_low { self.reserve / 8 } else { 0 };
+        let margin = if is_low {
+            self.reserve / RESUME_MARGIN_DIVISOR
+        } else {
+            0
+        };
         self.reserve.saturating_add(margin)
     }
 
     /// Returns how long the next measurement can wait.
     fn interval(self, is_low: bool) -> Duration {
         let room = self.free.abs_diff(self.needed(is_low));
-        let to_fill = Duration::from_millis(room / (FILL_RATE_MAX / 1_000));
+        let bytes_per_millisecond = FILL_RATE_MAX / 1_000;
+        let to_fill = Duration::from_millis(room / bytes_per_millisecond);
         to_fill.clamp(SPACE_INTERVAL_MIN, SPACE_INTERVAL_MAX)
     }
 
@@ -141,7 +163,10 @@ impl DiskLevel {
     /// bytes.
     fn missing_for(self, bytes: u64, size: u64, margin: Margin) -> u64 {
         let margin = match margin {
-            Margin::HalfReserve => (self.reserve / 2).min(size.saturating_mul(4)),
+            Margin::HalfReserve => {
+                let small_file_margin = size.saturating_mul(SMALL_FILE_MARGIN_FACTOR);
+                small_file_margin.min(self.reserve / 2)
+            }
             Margin::Reserve => {
                 let is_low = true;
                 let needed_to_resume = self.needed(is_low);
@@ -155,7 +180,7 @@ impl DiskLevel {
 
 /// Returns the number of free inodes below which new data is refused.
 fn inode_reserve(inodes: Usage) -> u64 {
-    RESERVE_INODES.min(inodes.limit / 20)
+    RESERVE_INODES.min(inodes.limit / RESERVE_INODES_DIVISOR)
 }
 
 /// The free space that a file must leave.
@@ -390,7 +415,11 @@ impl DiskWatch {
         size: u64,
         margin: Margin,
     ) -> Result<SpaceClaim, u64> {
-        let free = space.map_or(u64::MAX, |space| space.free);
+        let free = match space {
+            Ok(space) => space.free,
+            // A claim succeeds if the free space cannot be measured.
+            Err(_) => u64::MAX,
+        };
         let mut state = lock(&self.0.state);
         let level = DiskLevel {
             free: free.saturating_sub(claimed.max(state.claimed)),
@@ -460,7 +489,10 @@ impl DiskWatch {
     pub fn stalled(&self, deadline: Duration) -> Option<(&'static str, Duration)> {
         let oldest = *lock(&self.0.state).operations.values().next()?;
         let age = oldest.began.elapsed();
-        (age > deadline).then_some((oldest.operation, age))
+        if age <= deadline {
+            return None;
+        }
+        Some((oldest.operation, age))
     }
 }
 

@@ -82,6 +82,7 @@ impl CopyProgress {
         if rest == 0 {
             return None;
         }
+        // Before the first byte, this divides by zero, and the conversion below fails.
         let seconds = self.elapsed.as_secs_f64() * rest as f64 / self.bytes as f64;
         Duration::try_from_secs_f64(seconds).ok()
     }

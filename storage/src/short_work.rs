@@ -48,7 +48,7 @@ impl Wakeups {
     /// Sends the results so far, and stops holding any back.
     fn release(&self) {
         let held = lock(&self.0).take();
-        for wake in held.into_iter().flatten() {
+        for wake in held.unwrap_or_default() {
             wake();
         }
     }

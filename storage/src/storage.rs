@@ -202,14 +202,16 @@ impl Storage {
 
             // A vote must never be behind the log. This one is for a leader that has already won.
             let voted = log.get_log_reader().await.read_vote().await?;
-            if let Some(last) = &position.last_log_id
-                && voted
-                    .as_ref()
-                    .is_none_or(|vote| *vote.leader_id() < last.leader_id)
-            {
-                let is_committed = false;
-                let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), is_committed);
-                log.save_vote(&vote).await?;
+            if let Some(last) = &position.last_log_id {
+                let is_vote_behind = match &voted {
+                    Some(vote) => *vote.leader_id() < last.leader_id,
+                    None => true,
+                };
+                if is_vote_behind {
+                    let is_committed = false;
+                    let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), is_committed);
+                    log.save_vote(&vote).await?;
+                }
             }
 
             let draft = sink.finish().await?.into_draft(&snapshots).await?;

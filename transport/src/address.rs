@@ -160,16 +160,20 @@ pub(crate) fn dial_order(
     socket_is_v6: bool,
     limit: usize,
 ) -> Vec<SocketAddr> {
-    let (mut v6, v4): (Vec<_>, Vec<_>) = found.iter().partition(|address| address.is_ipv6());
+    let (mut v6, v4): (Vec<&SocketAddr>, Vec<&SocketAddr>) =
+        found.iter().partition(|address| address.is_ipv6());
     if !socket_is_v6 {
         v6.clear();
     }
 
     let mut order = Vec::new();
     for index in 0..v6.len().max(v4.len()) {
-        for address in [v6.get(index), v4.get(index)].into_iter().flatten() {
-            if !order.contains(*address) && order.len() < limit {
-                order.push(**address);
+        for family in [&v6, &v4] {
+            if let Some(&address) = family.get(index)
+                && !order.contains(address)
+                && order.len() < limit
+            {
+                order.push(*address);
             }
         }
     }

@@ -76,7 +76,8 @@ impl Future for Collect {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let now = Instant::now();
         let work = WORK.get();
-        if let Some(previous) = self.turn.replace(TurnStart { at: now, work }) {
+        let previous = self.turn.replace(TurnStart { at: now, work });
+        if let Some(previous) = previous {
             let work_done = work.wrapping_sub(previous.work);
             let was_raft_work = now - previous.at < WORK_TIME_MAX * work_done;
             if !was_raft_work || self.turns == TURNS_MAX || now >= self.deadline {

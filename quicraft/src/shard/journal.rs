@@ -54,7 +54,8 @@ impl Journal {
         time: u64,
         applied: Option<Response>,
     ) {
-        if let Some(&((_, previous_time), ..)) = self.steps.last() {
+        if let Some(&(previous_position, ..)) = self.steps.last() {
+            let (_index, previous_time) = previous_position;
             debug_assert!(
                 previous_time <= time,
                 "a replay refuses a time that goes back"

@@ -144,7 +144,11 @@ impl Client {
             let is_large = query.len() >= LARGE_QUERY_BYTES;
             let read = move |state: &GroupState| run(state, &query);
             let encoded = self.read_on_thread(replica, deadline, read).await?;
-            let is_costly = is_large || encoded.as_ref().is_none_or(|encoded| encoded.is_costly);
+            let is_costly = match &encoded {
+                Some(encoded) => is_large || encoded.is_costly,
+                // A query whose encoding fails has to run in place anyway.
+                None => true,
+            };
             replica.encoding_cost.record(is_costly);
             Ok(encoded.map(|encoded| encoded.output))
         }

@@ -49,10 +49,9 @@ impl TestCluster {
     /// Returns whether a majority of the members is running on the same side of the partition as `node`.
     fn reaches_majority(&self, node: &Node) -> bool {
         let members = node.host().meta.state().admitted().count();
-        let is_isolated = self.isolated.contains(&node.id());
         let reachable = self
             .live_nodes()
-            .filter(|other| self.isolated.contains(&other.id()) == is_isolated)
+            .filter(|other| !self.are_partitioned(node.id(), other.id()))
             .count();
         2 * reachable > members
     }

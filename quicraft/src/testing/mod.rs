@@ -443,6 +443,15 @@ impl TestCluster {
         Ok(id)
     }
 
+    /// Returns whether two nodes are on different sides of the partition.
+    fn are_partitioned(&self, one: u64, other: u64) -> bool {
+        if self.isolated.contains(&one) {
+            !self.isolated.contains(&other)
+        } else {
+            self.isolated.contains(&other)
+        }
+    }
+
     /// Blocks only the paths that cross the partition.
     fn apply_partition(&self) {
         let silent = None;
@@ -454,8 +463,7 @@ impl TestCluster {
         let mut paths = BTreeSet::new();
         for (from, source) in &self.members {
             for (to, destination) in &self.members {
-                let crosses = self.isolated.contains(from) != self.isolated.contains(to);
-                if crosses || silent == Some(*from) {
+                if self.are_partitioned(*from, *to) || silent == Some(*from) {
                     paths.insert((source.address, destination.address));
                 }
             }

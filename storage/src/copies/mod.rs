@@ -179,11 +179,13 @@ impl Copies {
                 return;
             }
 
-            let last_expiry = expiries.into_iter().flatten().max().map(sleep_until);
+            // A running copy has no expiry. If all copies are running, only a release ends the wait.
+            let last_expiry = expiries.into_iter().flatten().max();
+            let expired = OptionFuture::from(last_expiry.map(sleep_until));
             tokio::select! {
                 biased;
                 () = released => {}
-                Some(()) = OptionFuture::from(last_expiry) => {}
+                Some(()) = expired => {}
             }
         }
     }

@@ -47,11 +47,14 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     buffer: &mut BytesMut,
 ) -> Result<Bytes, CodecError> {
     buffer.clear();
-    if let Some((log_id, command)) = parts::<C>(entry)
-        && put_log_id::<C>(log_id, buffer)
-    {
-        encode_stored_entry(command, ENTRY_BYTES_MAX, buffer)?;
-    } else {
+    let mut is_compact = false;
+    if let Some((log_id, command)) = parts::<C>(entry) {
+        is_compact = put_log_id::<C>(log_id, buffer);
+        if is_compact {
+            encode_stored_entry(command, ENTRY_BYTES_MAX, buffer)?;
+        }
+    }
+    if !is_compact {
         buffer.clear();
         encode_stored_entry(entry, ENTRY_BYTES_MAX, buffer)?;
     }

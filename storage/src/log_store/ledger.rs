@@ -108,10 +108,12 @@ impl Ledger {
 
     /// Returns whether enough segments are no longer needed to start a new segment early.
     fn has_idle_segments(&self) -> bool {
-        self.usage.idle(self.current()) >= IDLE_SEGMENTS
-            || self.usage.has_idle_trimmed(self.current())
-            || (self.watch.lacks_bytes()
-                && self.usage.idle_bytes(self.current()) >= self.segment_bytes())
+        let current = self.current();
+        if self.usage.idle(current) >= IDLE_SEGMENTS || self.usage.has_idle_trimmed(current) {
+            return true;
+        }
+        // On a disk that is low on space, one segment's worth of bytes is enough.
+        self.watch.lacks_bytes() && self.usage.idle_bytes(current) >= self.segment_bytes()
     }
 
     fn segment_bytes(&self) -> u64 {
@@ -172,7 +174,8 @@ impl Ledger {
             self.deleted_at = None;
             self.usage.trim(self.current());
         }
-        if (was_carrying || has_freed || is_trim_due) && self.carry.is_empty() {
+        let may_need_compaction = was_carrying || has_freed || is_trim_due;
+        if may_need_compaction && self.carry.is_empty() {
             self.choose_carry();
         }
         Ok(())

@@ -13,6 +13,8 @@ const LOCK: &str = "lock";
 /// The name of the file that describes the process holding the lock. It is separate from the lock
 /// file, because on some systems other processes cannot read a locked file.
 const HOLDER: &str = "holder";
+/// The number of characters of that description that an error message shows.
+const HOLDER_CHARS_MAX: usize = 200;
 
 /// Locks a directory, or fails if another store has it open.
 pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
@@ -45,7 +47,7 @@ fn holder(folder: &Path) -> String {
     }
     let text = fs::read_to_string(folder.join(HOLDER)).unwrap_or_default();
     match text.trim_end().split_once('\n') {
-        Some((_, name)) => name.chars().take(200).collect(),
+        Some((_token, name)) => name.chars().take(HOLDER_CHARS_MAX).collect(),
         None => "another process".to_owned(),
     }
 }

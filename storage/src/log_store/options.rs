@@ -3,6 +3,9 @@
 use super::error::LogStoreError;
 use super::limits::{AHEAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
+/// The preallocated space is at most the segment size divided by this value.
+const AHEAD_DIVISOR: u64 = 64;
+
 /// The settings of a [`LogStore`](super::LogStore). An existing directory may be reopened with
 /// different settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +46,7 @@ impl Default for LogStoreOptions {
 impl LogStoreOptions {
     /// Returns the number of bytes to preallocate after the last record.
     pub(super) fn ahead_bytes(&self) -> usize {
-        let part = self.segment_bytes / 64;
+        let part = self.segment_bytes / AHEAD_DIVISOR;
         AHEAD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX))
     }
 

@@ -38,8 +38,9 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     let mut recovered = Recovered::default();
     // Read the watermark first, because a store may be extending the log concurrently.
     let watermark = Watermark::read(disk)?;
-    let listed = names(disk)?.iter().filter_map(|name| number_of(name)).max();
-    let Some(last) = listed.max(watermark.map(|position| position.segment)) else {
+    let last_listed = names(disk)?.iter().filter_map(|name| number_of(name)).max();
+    let last_synced = watermark.map(|position| position.segment);
+    let Some(last) = last_listed.max(last_synced) else {
         return Ok(recovered);
     };
 
@@ -102,7 +103,10 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
 fn read_segment(segment: &Segment, sealed: Option<u32>) -> io::Result<Bytes> {
     // No valid segment is longer than this, so any excess is ignored.
     let size = u32::try_from(segment.file().size()?).unwrap_or(u32::MAX);
-    let length = sealed.map_or(size, |end| end.min(size));
+    let length = match sealed {
+        Some(end) => end.min(size),
+        None => size,
+    };
     let mut bytes = large_buffer::zeroed(to_usize(length));
     segment.file().read(0, &mut bytes)?;
     Ok(Bytes::from(bytes))

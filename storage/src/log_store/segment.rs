@@ -44,7 +44,11 @@ pub(super) fn name(number: u32) -> String {
 /// Returns the segment number in `file`, or `None` if it is not a segment's file name.
 pub(super) fn number_of(file: &str) -> Option<u32> {
     let number = file.strip_suffix(".log")?.parse().ok()?;
-    (name(number) == file).then_some(number)
+    // `parse` also accepts other spellings of the number, such as one without leading zeros.
+    if name(number) != file {
+        return None;
+    }
+    Some(number)
 }
 
 impl Segment {

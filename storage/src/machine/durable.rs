@@ -315,11 +315,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         &self,
         durability: &Durability<C>,
     ) -> Result<SnapshotMetaOf<C>, StorageError> {
-        let files = durability.files.load(Ordering::Relaxed);
+        let files_before = durability.files.load(Ordering::Relaxed);
         let _turn = self.0.snapshot_turn.lock().await;
         let applied = self.0.applied.read().await.position.last_log_id.clone();
         // A file that was written in the meantime has not been sent yet, so it must stay.
-        let is_new = durability.files.load(Ordering::Relaxed) != files;
+        let is_new = durability.files.load(Ordering::Relaxed) != files_before;
         if is_new {
             return Ok(durability.current());
         }

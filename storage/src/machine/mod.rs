@@ -368,23 +368,24 @@ where
     }
 
     fn has_slow_command(state: &S, batch: &[io::Result<EntryResponder<C>>]) -> bool {
-        batch
-            .iter()
-            .flatten()
-            .any(|(entry, _)| match &entry.payload {
-                EntryPayload::Normal(command) => state.is_slow(command),
-                EntryPayload::Blank | EntryPayload::Membership(_) => false,
-            })
+        for entry in batch {
+            if let Ok((entry, _)) = entry
+                && let EntryPayload::Normal(command) = &entry.payload
+                && state.is_slow(command)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     async fn lock_and_apply(&self, batch: Vec<io::Result<EntryResponder<C>>>) -> io::Result<()> {
         // openraft applies an entry as soon as a majority has it. A durable state that got ahead of
         // this node's log in that way would have to be rebuilt after a crash.
-        let last_index = batch
-            .iter()
-            .flatten()
-            .next_back()
-            .map(|(entry, _)| entry.log_id.index);
+        let last_index = batch.iter().rev().find_map(|entry| match entry {
+            Ok((entry, _)) => Some(entry.log_id.index),
+            Err(_) => None,
+        });
         if let Some(durability) = &self.0.durability
             && let Some(last_index) = last_index
         {

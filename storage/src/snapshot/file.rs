@@ -106,10 +106,11 @@ impl FileWriter {
             "only the last block may be short"
         );
 
-        if let Some(claim) = &mut self.claim
-            && !claim.extend(self.written, length as u64)
-        {
-            return Err(no_room(self.written + length as u64, None));
+        if let Some(claim) = &mut self.claim {
+            let has_room = claim.extend(self.written, length as u64);
+            if !has_room {
+                return Err(no_room(self.written + length as u64, None));
+            }
         }
 
         self.block.extend(block_checksum(self.written, &self.block));

@@ -54,7 +54,8 @@ impl MemoryTurns {
 fn permits(bytes: u64, total: u64) -> u32 {
     let permits_of_all_states = SAVED_STATES_DIVISOR * u64::from(PERMITS);
     let share = bytes.saturating_mul(permits_of_all_states) / total.max(1);
-    u32::try_from(share).map_or(PERMITS, |share| share.clamp(1, PERMITS))
+    let share = u32::try_from(share).unwrap_or(u32::MAX);
+    share.clamp(1, PERMITS)
 }
 
 #[cfg(test)]

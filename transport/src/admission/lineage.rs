@@ -131,7 +131,11 @@ impl Admitted {
     fn may_precede(&self, peer: &Introduction) -> bool {
         let boots = iter::once(short(peer.boot)).chain(peer.ancestors.iter().copied());
         let is_restored = peer.restored || self.predates_restore_of(peer);
-        includes(peer.epoch, boots, self.last_met()).unwrap_or(!is_restored)
+        let Some(is_included) = includes(peer.epoch, boots, self.last_met()) else {
+            // An unknown ancestor matches any boot ID, unless the peer reports a restore.
+            return !is_restored;
+        };
+        is_included
     }
 }
 
@@ -257,8 +261,8 @@ impl Lineage {
             return Ok(());
         };
         // A lower epoch is evidence even against a peer that has no cluster ID.
-        let is_evidence = applies(own_uid, last.registered, peer.cluster_uid != 0)
-            || (last.registered && peer.epoch < last.epoch);
+        let has_gone_back = last.registered && peer.epoch < last.epoch;
+        let is_evidence = applies(own_uid, last.registered, peer.cluster_uid != 0) || has_gone_back;
         if !is_evidence {
             return Ok(());
         }

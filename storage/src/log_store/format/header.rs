@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::checksum;
+use super::{CHECKSUM_BYTES, checksum};
 
 /// The size of a header in bytes.
 pub(crate) const HEADER_BYTES: usize = 36;
@@ -64,7 +64,7 @@ impl Header {
             salt: fields.get_u32_le(),
         };
         let stored_checksum = fields.get_u32_le();
-        let is_intact = stored_checksum == checksum(&bytes[..HEADER_BYTES - 4]);
+        let is_intact = stored_checksum == checksum(&bytes[..HEADER_BYTES - CHECKSUM_BYTES]);
         if version == VERSION && is_intact {
             Ok(header)
         } else {

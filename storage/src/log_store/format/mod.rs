@@ -14,6 +14,9 @@ pub(super) use self::{
 
 use crc32fast::Hasher;
 
+/// The size of a stored checksum in bytes.
+const CHECKSUM_BYTES: usize = 4;
+
 /// Returns the CRC-32 of `bytes`.
 ///
 /// A CRC is enough because the checksum only has to detect corruption, not forgery. It is also much

@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::checksum;
+use super::{CHECKSUM_BYTES, checksum};
 
 /// The size of an encoded position in bytes.
 pub(crate) const POSITION_BYTES: usize = 12;
@@ -23,7 +23,7 @@ impl Position {
 
     pub(crate) fn bytes(self) -> [u8; POSITION_BYTES] {
         let mut bytes = [0; POSITION_BYTES];
-        let (fields, mut trailer) = bytes.split_at_mut(POSITION_BYTES - 4);
+        let (fields, mut trailer) = bytes.split_at_mut(POSITION_BYTES - CHECKSUM_BYTES);
         let mut rest = &mut *fields;
         rest.put_u32_le(self.segment);
         rest.put_u32_le(self.offset);
@@ -39,7 +39,10 @@ impl Position {
             offset: fields.get_u32_le(),
         };
         // Encoding the position again computes the checksum that `bytes` must have.
-        (position.bytes() == bytes).then_some(position)
+        if position.bytes() != bytes {
+            return None;
+        }
+        Some(position)
     }
 }
 

@@ -13,7 +13,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use quicraft_transport::GroupId;
 
-use super::{checksum, seeded_checksum, to_u32, to_usize};
+use super::{CHECKSUM_BYTES, checksum, seeded_checksum, to_u32, to_usize};
 
 /// The size in bytes of a record without its body.
 pub(crate) const HEAD_BYTES: usize = 33;
@@ -147,8 +147,9 @@ impl Record {
         into.put_u8(self.kind as u8);
         into.put_u64_le(self.group.get());
         into.put_u64_le(self.index);
-        let head_sum = seeded_checksum(salt ^ offset, &into[start + 4..]);
-        into[start..start + 4].copy_from_slice(&head_sum.to_le_bytes());
+        let (sum_field, summed) = into[start..].split_at_mut(CHECKSUM_BYTES);
+        let head_sum = seeded_checksum(salt ^ offset, summed);
+        sum_field.copy_from_slice(&head_sum.to_le_bytes());
         into.put_slice(&self.body);
     }
 
@@ -165,10 +166,12 @@ impl Record {
         };
         let mut record = head.record;
 
-        let damage = Damage {
-            offset,
-            group: (record.kind != Kind::Mark).then_some(record.group),
+        let group = if record.kind == Kind::Mark {
+            None
+        } else {
+            Some(record.group)
         };
+        let damage = Damage { offset, group };
         let end = HEAD_BYTES.saturating_add(to_usize(head.length));
         let body = bytes.get(HEAD_BYTES..end).ok_or(damage)?;
         if checksum(body) != head.body_sum {

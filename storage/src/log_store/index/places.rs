@@ -3,6 +3,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+/// A full map grows by its length divided by this value, plus [`GROWTH_MIN`] slots.
+const GROWTH_DIVISOR: usize = 8;
+const GROWTH_MIN: usize = 4;
+
 /// The location of a record on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -54,7 +58,8 @@ impl Places {
         while index - self.first >= self.places.len() as u64 {
             // Doubling would leave up to half of a large map unused.
             if self.places.len() == self.places.capacity() {
-                self.places.reserve_exact(self.places.len() / 8 + 4);
+                let growth = self.places.len() / GROWTH_DIVISOR + GROWTH_MIN;
+                self.places.reserve_exact(growth);
             }
             self.places.push_back(Place::default());
         }
@@ -62,7 +67,7 @@ impl Places {
         let slot = self.before(index);
         let old = std::mem::replace(&mut self.places[slot], place);
         self.bytes = self.bytes + u64::from(place.size) - u64::from(old.size);
-        old.exists().then_some(old)
+        if old.exists() { Some(old) } else { None }
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<Place> {

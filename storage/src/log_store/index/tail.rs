@@ -68,9 +68,9 @@ impl Tail {
 
     /// Updates the log's bounds and cache for a record that is being queued for writing.
     ///
-    /// `append` is the sequence number of the append that the record belongs to. `held` is the
-    /// total size of the cached entries of all groups, and is updated too.
-    pub(crate) fn apply(&mut self, record: &Record, append: u64, held: &AtomicUsize) {
+    /// `append` is the sequence number of the append that the record belongs to. `total_bytes` is
+    /// the total size of the cached entries of all groups, and is updated too.
+    pub(crate) fn apply(&mut self, record: &Record, append: u64, total_bytes: &AtomicUsize) {
         let index = record.index;
         let range = &mut self.range;
         match record.kind {
@@ -93,7 +93,7 @@ impl Tail {
                     entry: record.body.clone(),
                     append,
                 };
-                held.fetch_add(cached.cost(), Ordering::Relaxed);
+                total_bytes.fetch_add(cached.cost(), Ordering::Relaxed);
                 self.held.push_back(cached);
                 return;
             }
@@ -104,8 +104,11 @@ impl Tail {
             Kind::Purge => {
                 range.start = range.start.max(index + 1);
                 range.end = range.end.max(range.start);
-                let former = self.purged.as_ref();
-                if former.is_none_or(|former| former.index < index) {
+                let is_newer = match &self.purged {
+                    Some(former) => former.index < index,
+                    None => true,
+                };
+                if is_newer {
                     self.purged = Some(record.clone());
                 }
             }
@@ -119,7 +122,7 @@ impl Tail {
         self.held.retain(|cached| {
             let stays = self.range.contains(&cached.index);
             if !stays {
-                held.fetch_sub(cached.cost(), Ordering::Relaxed);
+                total_bytes.fetch_sub(cached.cost(), Ordering::Relaxed);
             }
             stays
         });
@@ -150,17 +153,20 @@ impl Tail {
     /// if the cache is empty, or if that entry is not written yet and so cannot be evicted.
     pub(crate) fn oldest(&self) -> Option<u64> {
         let append = self.held.front()?.append;
-        (append <= self.written).then_some(append)
+        if append > self.written {
+            return None;
+        }
+        Some(append)
     }
 
-    /// Evicts this group's oldest cached entries until the cache size of all groups, `held`, is at
-    /// most `limit` bytes. Entries that are not written yet are never evicted.
-    pub(crate) fn evict(&mut self, held: &AtomicUsize, limit: usize) {
-        while held.load(Ordering::Relaxed) > limit
+    /// Evicts this group's oldest cached entries until the cache size of all groups, `total_bytes`,
+    /// is at most `limit`. Entries that are not written yet are never evicted.
+    pub(crate) fn evict(&mut self, total_bytes: &AtomicUsize, limit: usize) {
+        while total_bytes.load(Ordering::Relaxed) > limit
             && self.oldest().is_some()
             && let Some(evicted) = self.held.pop_front()
         {
-            held.fetch_sub(evicted.cost(), Ordering::Relaxed);
+            total_bytes.fetch_sub(evicted.cost(), Ordering::Relaxed);
         }
         self.shrink();
     }

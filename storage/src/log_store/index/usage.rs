@@ -63,10 +63,12 @@ impl Usage {
     /// Returns the number of the oldest segment that is still needed. The segment `current`, which
     /// is being written, is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {
-        self.segments
-            .range(..current)
-            .find(|(_, bytes)| bytes.live > 0)
-            .map_or(current, |(&segment, _)| segment)
+        for (&segment, bytes) in self.segments.range(..current) {
+            if bytes.live > 0 {
+                return segment;
+            }
+        }
+        current
     }
 
     /// Returns the number of segments that still exist but can be deleted.
@@ -126,7 +128,11 @@ impl Usage {
         } else {
             2 * live + SPARE_SEGMENTS * segment_bytes
         };
-        (oldest < current && written > tolerated).then_some(oldest)
+        if oldest < current && written > tolerated {
+            Some(oldest)
+        } else {
+            None
+        }
     }
 }
 

@@ -32,8 +32,11 @@ impl Written {
             Kind::Truncate => usage.remove(self.places.remove(record.index..u64::MAX)),
             Kind::Purge => {
                 usage.remove(self.places.remove(0..record.index.saturating_add(1)));
-                let former = self.purged.as_ref();
-                if former.is_none_or(|former| former.index < record.index) {
+                let is_newer = match &self.purged {
+                    Some(former) => former.index < record.index,
+                    None => true,
+                };
+                if is_newer {
                     self.purged = Some(deep_copy(record));
                 }
             }
@@ -62,10 +65,10 @@ impl Written {
     /// Returns the first index of a gap in the log, or `None` if the log has no gap.
     pub(crate) fn hole(&self) -> Option<u64> {
         let (first, last) = self.places.ends()?;
-        let start = self
-            .purged
-            .as_ref()
-            .map_or(first, |purged| purged.index + 1);
+        let start = match &self.purged {
+            Some(purged) => purged.index + 1,
+            None => first,
+        };
         (start..last).find(|&index| self.places.get(index).is_none())
     }
 }

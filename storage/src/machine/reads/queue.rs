@@ -11,6 +11,12 @@ use tokio::time::Instant;
 /// The latest turn contributes one part in this many to the mean duration of a read.
 const MEAN_PARTS: u32 = 8;
 
+/// The safety margin before a read's deadline is its timeout divided by this value.
+const MARGIN_DIVISOR: u32 = 10;
+
+/// A read is assumed to take up to this many times the mean duration.
+const DURATION_FACTOR: u32 = 2;
+
 /// The number of reads for which an empty queue keeps its memory.
 const KEPT_READS: usize = 64;
 
@@ -34,8 +40,8 @@ impl<R> Waiting<R> {
             return false;
         };
         let timeout = deadline.saturating_duration_since(self.queued_at);
-        let margin = timeout / 10;
-        let estimate = 2 * mean_duration + margin;
+        let margin = timeout / MARGIN_DIVISOR;
+        let estimate = DURATION_FACTOR * mean_duration + margin;
         // A wrong estimate must not refuse a read that has hardly waited.
         let reserve = estimate.min(timeout - margin);
         now + reserve > deadline

@@ -56,13 +56,21 @@ impl Starts {
         runnable: impl FnOnce() -> Option<u32>,
         now: Instant,
     ) {
+        let may_have_many_runnable = || match runnable() {
+            Some(count) => count > RUNNABLE_MAX,
+            None => true,
+        };
         let are_cpus_busy = if self.are_reads_waiting {
-            delay > BUSY_DELAY_IF_WAITING && runnable().is_none_or(|count| count > RUNNABLE_MAX)
+            delay > BUSY_DELAY_IF_WAITING && may_have_many_runnable()
         } else {
             delay > BUSY_DELAY
         };
         let pause = COMPUTING_TIME_MAX.min(delay * PAUSE_FACTOR);
-        self.paused_until = are_cpus_busy.then(|| now + pause);
+        self.paused_until = if are_cpus_busy {
+            Some(now + pause)
+        } else {
+            None
+        };
     }
 
     /// Records the CPU time of a turn that has used up its time, if that is known.
@@ -86,6 +94,7 @@ pub(super) fn thread_cpu_time() -> Option<Duration> {
 /// way.
 pub(super) fn runnable_threads() -> Option<u32> {
     let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    // The fourth field has the form `runnable/all`.
     let (runnable, _all) = load.split(' ').nth(3)?.split_once('/')?;
     runnable.parse().ok()
 }

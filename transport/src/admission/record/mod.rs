@@ -208,9 +208,10 @@ impl PeerRecord {
     /// `None` if it may be probed now.
     fn probe_wait(&self, now: Instant) -> Option<Duration> {
         let since = now.saturating_duration_since(self.answered_at?);
-        PROBE_INTERVAL
-            .checked_sub(since)
-            .filter(|wait| !wait.is_zero())
+        if since >= PROBE_INTERVAL {
+            return None;
+        }
+        Some(PROBE_INTERVAL - since)
     }
 
     /// Records the outcome of the probe. Returns the connections that must now be closed with

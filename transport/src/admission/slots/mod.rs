@@ -90,30 +90,38 @@ pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) ->
     if taken.of_source >= limits.per_source {
         return Reception::Refuse;
     }
-    if taken.all < limits.max && (knock.known || room_for_strangers) {
+    let is_eligible = knock.known || room_for_strangers;
+    if taken.all < limits.max && is_eligible {
         Reception::Accept
     } else {
         Reception::Ignore
     }
 }
 
-/// The key under which handshakes are counted for the per-source limit. It consists of an IP
-/// address and a flag that is true for a known peer.
+/// The key under which handshakes are counted for the per-source limit.
 ///
 /// For a known peer, the key holds the full address, because the nodes of a cluster often share a
 /// subnet. For any other sender, the key holds the IPv4 address or the IPv6 /64 prefix. These are
 /// the smallest allocations that a network customer gets, and a host can use any number of
 /// addresses within its /64.
-type Source = (IpAddr, bool);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Source {
+    address: IpAddr,
+    known: bool,
+}
 
 const fn source(knock: &Knock) -> Source {
-    match knock.address {
+    let address = match knock.address {
         IpAddr::V6(address) if !knock.known => {
             // Clear the lower 64 bits, which leaves the /64 prefix.
             let subnet = address.to_bits() >> 64 << 64;
-            (IpAddr::V6(Ipv6Addr::from_bits(subnet)), false)
+            IpAddr::V6(Ipv6Addr::from_bits(subnet))
         }
-        address => (address, knock.known),
+        address => address,
+    };
+    Source {
+        address,
+        known: knock.known,
     }
 }
 
@@ -168,9 +176,16 @@ impl Places {
     }
 
     fn take(&mut self, knock: &Knock) -> Place {
-        let place = Place {
-            stranger: !(knock.validated && knock.known),
-            source: knock.validated.then(|| source(knock)),
+        let place = if knock.validated {
+            Place {
+                stranger: !knock.known,
+                source: Some(source(knock)),
+            }
+        } else {
+            Place {
+                stranger: true,
+                source: None,
+            }
         };
 
         self.all += 1;
