@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::link::LastRefusal;
+use quicraft_transport::link::{LastClose, LastRefusal};
 use quicraft_transport::{LinkState, NodeId};
 
 use crate::cluster::Cluster;
@@ -91,9 +91,14 @@ impl Cluster {
                 let refusal = status
                     .last_refusal
                     .map(|refusal| (refusal.at, LinkRefusal::of_handshake(&refusal)));
-                let close = status
-                    .last_close
-                    .and_then(|close| Some((close.at, LinkRefusal::Code(close.code?))));
+                let close = match status.last_close {
+                    Some(LastClose {
+                        at,
+                        code: Some(code),
+                        ..
+                    }) => Some((at, LinkRefusal::Code(code))),
+                    _ => None,
+                };
                 // Select the later of the two. The label only breaks a tie.
                 let (_, reason) = refusal
                     .into_iter()
@@ -113,12 +118,23 @@ impl Cluster {
 /// Returns the refusal for a TLS `alert` that is about a certificate. The transport does not record an
 /// alert as a refusal, because alerts are not authenticated.
 const fn certificate_problem(alert: u8) -> Option<LinkRefusal> {
-    // RFC 8446, section 6. A signature by another CA of the same name causes alert 51.
+    // The alerts of RFC 8446, section 6.
+    const BAD_CERTIFICATE: u8 = 42;
+    const UNSUPPORTED_CERTIFICATE: u8 = 43;
+    const CERTIFICATE_REVOKED: u8 = 44;
+    const CERTIFICATE_EXPIRED: u8 = 45;
+    const CERTIFICATE_UNKNOWN: u8 = 46;
+    const UNKNOWN_CA: u8 = 48;
+    // A signature by another CA of the same name causes this alert.
+    const DECRYPT_ERROR: u8 = 51;
+
     match alert {
-        44 => Some(LinkRefusal::Code(CloseCode::Revoked)),
-        45 => Some(LinkRefusal::Certificate("certificate_expired")),
-        48 => Some(LinkRefusal::Certificate("unknown_issuer")),
-        42 | 43 | 46 | 51 => Some(LinkRefusal::Certificate("bad_certificate")),
+        CERTIFICATE_REVOKED => Some(LinkRefusal::Code(CloseCode::Revoked)),
+        CERTIFICATE_EXPIRED => Some(LinkRefusal::Certificate("certificate_expired")),
+        UNKNOWN_CA => Some(LinkRefusal::Certificate("unknown_issuer")),
+        BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN | DECRYPT_ERROR => {
+            Some(LinkRefusal::Certificate("bad_certificate"))
+        }
         _ => None,
     }
 }

@@ -33,7 +33,10 @@ impl Cluster {
 
             let mut vitals = Vec::new();
             for &node in &nodes {
-                vitals.push(async move { Some((node, monitor.vitals_of(node, deadline).await?)) });
+                vitals.push(async move {
+                    let reported = monitor.vitals_of(node, deadline).await?;
+                    Some((node, reported))
+                });
             }
             let (vitals, table, responses) = join3(
                 join_all(vitals),
@@ -103,12 +106,16 @@ impl Cluster {
                 state.uid != 0 && is_refused(node)
             }
         };
-        self.spec
-            .members
-            .iter()
-            .filter(|member| !state.nodes.contains_key(&member.node) && is_waiting(member.node))
-            .filter_map(|member| Some((member.node, member.addresses.first()?.clone())))
-            .collect()
+        let mut awaiting = BTreeMap::new();
+        for member in &self.spec.members {
+            if !state.nodes.contains_key(&member.node)
+                && is_waiting(member.node)
+                && let Some(address) = member.addresses.first()
+            {
+                awaiting.insert(member.node, address.clone());
+            }
+        }
+        awaiting
     }
 }
 

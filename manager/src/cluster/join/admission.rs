@@ -45,7 +45,8 @@ pub(crate) async fn identify(cluster: &Cluster, from: u64, deadline: Instant) ->
     let seated = entry.is_some_and(|entry| entry.seated);
     // A possibly stale state is reliable on one point only: a node that registered stays
     // registered.
-    if state.uid == 0 || !(is_current || seated) {
+    let is_reliable = is_current || seated;
+    if state.uid == 0 || !is_reliable {
         return Identity::Starting { uid };
     }
     Identity::Cluster {

@@ -55,9 +55,12 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>) {
         if expected.changed().await.is_err() {
             return;
         }
-        let Some(uid) = expected.borrow().filter(|&uid| Some(uid) != former) else {
+        let Some(uid) = *expected.borrow() else {
             continue;
         };
+        if former == Some(uid) {
+            continue;
+        }
         if has_had_another_node(&cluster).await {
             return;
         }

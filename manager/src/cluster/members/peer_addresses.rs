@@ -38,9 +38,10 @@ const NAME_PATIENCE: Duration = Duration::from_secs(70);
 
 /// Returns the address at which this node has a link to `node`, as the response to another node's search.
 pub(crate) fn whereabouts(transport: &TransportHandle, node: u64) -> Option<String> {
+    let id = NodeId::new(node).ok()?;
     // Asking for an unknown peer would create its state.
-    let node = transport.roster().get(NodeId::new(node).ok()?)?.node;
-    let status = transport.peer(node).status();
+    let member = transport.roster().get(id)?.node;
+    let status = transport.peer(member).status();
     if status.state != LinkState::Up {
         return None;
     }
@@ -144,9 +145,9 @@ impl Check {
             return None;
         }
         let recorded: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
+        let actual = whereabouts(transport, peer)?;
         Some(format!(
-            "node {peer} is connected from {}, but does not respond at its recorded address {}",
-            whereabouts(transport, peer)?,
+            "node {peer} is connected from {actual}, but does not respond at its recorded address {}",
             recorded.join(", ")
         ))
     }

@@ -188,7 +188,8 @@ impl RosterSync {
     /// Returns the lowest release number that any admitted node runs. Returns `None` while the
     /// local meta state may be missing some nodes.
     pub(crate) fn lowest_release(&self) -> Option<u64> {
-        if !(self.is_replayed() && self.confirmed.load(Ordering::Acquire)) {
+        let knows_all_nodes = self.is_replayed() && self.confirmed.load(Ordering::Acquire);
+        if !knows_all_nodes {
             return None;
         }
         let state = self.cluster.meta.state();
@@ -315,11 +316,16 @@ impl RosterSync {
         let Ok(node) = NodeId::new(record.node) else {
             return;
         };
-        let inserted = match (record.pin, source) {
-            // Insert a new node together with its pin, so that it is never admitted unpinned.
-            (Some(pin), _) if !roster.pin(node, pin) => {
-                roster.insert(RosterEntry::new(node, addresses).pinned(pin))
+        let mut pin_of_new_node = None;
+        if let Some(pin) = record.pin {
+            let is_in_roster = roster.pin(node, pin);
+            if !is_in_roster {
+                pin_of_new_node = Some(pin);
             }
+        }
+        let inserted = match (pin_of_new_node, source) {
+            // Insert a new node together with its pin, so that it is never admitted unpinned.
+            (Some(pin), _) => roster.insert(RosterEntry::new(node, addresses).pinned(pin)),
             // Keep the rest of the entry, including any key that was pinned on first use.
             (_, Source::Current) => roster.learn(node, addresses),
             (_, Source::Stored) => roster.remember(node, addresses),

@@ -72,7 +72,8 @@ async fn check_again(
     let Some(id) = change.operation else {
         return Ok(());
     };
-    let is_overtaken = id > before.operations.last_id + 1 && !before.checks_operations();
+    let expected_id = before.operations.last_id + 1;
+    let is_overtaken = id > expected_id && !before.checks_operations();
     if !is_overtaken {
         return Ok(());
     }

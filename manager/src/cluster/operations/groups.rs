@@ -99,8 +99,11 @@ pub(crate) fn create_family<'a>(
                 .map_err(|nodes| ClusterError::NoMajority { nodes })?;
 
             let create = OperationCommand::Create(groups.clone());
-            let is_recorded =
-                state.records_operations() && record_if_fits(cluster, create, deadline).await?;
+            let is_recorded = if state.records_operations() {
+                record_if_fits(cluster, create, deadline).await?
+            } else {
+                false
+            };
             if !is_recorded {
                 let mut commands: Vec<_> =
                     groups.into_iter().map(MetaCommand::CreateGroup).collect();
@@ -151,9 +154,11 @@ pub(crate) fn delete<'a>(
         let count = groups.len();
 
         let retire = OperationCommand::Retire(groups.clone());
-        let is_recorded = state.records_operations()
-            && count > 1
-            && record_if_fits(cluster, retire, deadline).await?;
+        let is_recorded = if state.records_operations() && count > 1 {
+            record_if_fits(cluster, retire, deadline).await?
+        } else {
+            false
+        };
         if !is_recorded {
             let mut commands: Vec<_> = groups
                 .into_iter()

@@ -172,7 +172,10 @@ impl Membership {
             Err(error @ ClusterError::Refused(_)) => Err(error),
             // Peers disconnect a node as soon as it is removed, so a node that removes itself may
             // get an error although it has succeeded.
-            Err(_) if node == self.cluster.me() && self.learns_of_removal(options).await => Ok(()),
+            Err(error) if node == self.cluster.me() => {
+                let is_removed = self.learns_of_removal(options).await;
+                if is_removed { Ok(()) } else { Err(error) }
+            }
             result => result,
         }
     }

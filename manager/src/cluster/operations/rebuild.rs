@@ -90,7 +90,7 @@ async fn keep(
         .await
         .map_err(|error| not_rebuilt(group, node, error))?
         .voters;
-    if !voters.iter().eq([&node]) {
+    if voters != [node] {
         let reason = format!(
             "it can be its own source only if it is the only voter, but the voters are {voters:?}; \
              if it is right, rebuild the other replicas from it"
@@ -228,7 +228,7 @@ fn role_after_rebuild(
     let is_only_voter = state
         .groups
         .get(group)
-        .is_some_and(|record| record.voters.iter().eq([&node]));
+        .is_some_and(|record| record.voters.len() == 1 && record.voters.contains(&node));
     if is_only_voter {
         return Err(refused(
             "it is the only voter, so there is nothing to copy; to accept an outvoted replica as \
@@ -328,7 +328,8 @@ fn choose_source(
     }
 
     let rank = |voter| Rank::of(state, table, group.name(), id, voter);
-    // Among equals, an operator may have chosen the leader.
+    // Prefer the least doubt, then a node that is not drained, then the current leader, which an
+    // operator may have chosen, and then the node that would be the best leader.
     let best = working.into_iter().min_by_key(|&voter| {
         let rank = rank(voter);
         let is_follower = voter != progress.leader;
@@ -380,12 +381,14 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
 
         // The steps of an earlier stage must not undo what another node has done since.
         let has_moved_on = |state: &MetaState| {
-            id.is_some_and(|id| {
-                state
-                    .operations
-                    .get(id)
-                    .is_none_or(|operation| operation.stage != stage)
-            })
+            let Some(id) = id else {
+                return false;
+            };
+            match state.operations.get(id) {
+                Some(operation) => operation.stage != stage,
+                // The operation has ended.
+                None => true,
+            }
         };
         let moved_on = async { drop(changes.wait_for(|state| has_moved_on(state)).await) };
         let next = tokio::select! {
@@ -532,7 +535,10 @@ impl Rebuild<'_> {
             group.transfer(source, deadline).await?;
             progress = group.progress(deadline).await?;
         }
-        Ok((progress.leader == source).then_some(progress.term))
+        if progress.leader != source {
+            return Ok(None);
+        }
+        Ok(Some(progress.term))
     }
 
     /// Waits until the node has confirmed that its replica is deleted.
@@ -579,6 +585,7 @@ impl Rebuild<'_> {
             }
             attempts += 1;
         };
+        // In another term, another leader may have sent the copy, so it is made again.
         if matches!(likeness, Likeness::Different(_)) && self.term != Some(term) {
             return Ok(Some(Stage::Begun));
         }

@@ -266,9 +266,13 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     let record = text.and_then(|text| Record::parse(&text));
     let is_behind = *handle.restore_state().borrow() == RestoreState::Behind
         || unfinished_restore::load(handle).is_some_and(|caught_up| !caught_up.contains(&group));
-    record.is_some_and(|record| {
-        record.left.contains_key(&group) || (is_behind && record.stored.contains_key(&group))
-    })
+    let Some(record) = record else {
+        return false;
+    };
+    if record.left.contains_key(&group) {
+        return true;
+    }
+    is_behind && record.stored.contains_key(&group)
 }
 
 /// Returns the groups for which a stopped node may have data, by ID.

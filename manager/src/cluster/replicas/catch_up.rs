@@ -241,9 +241,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let restore = raft.restrictions.restore.as_ref();
         if restore.is_some_and(Returned::is_unknown)
             && let Some(other) = self.cluster.other_members().pop_first()
-            && raft.abdicate(other.get()).await
         {
-            return Err(FloorError::WasLeading);
+            let was_leading = raft.abdicate(other.get()).await;
+            if was_leading {
+                return Err(FloorError::WasLeading);
+            }
         }
         Ok(())
     }

@@ -46,7 +46,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             });
             // The leader may fail before it has sent the entries.
             let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
-            if reached.await == Ok(false) {
+            let has_stopped = reached.await == Ok(false);
+            if has_stopped {
                 return;
             }
         }

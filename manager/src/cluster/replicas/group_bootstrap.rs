@@ -129,7 +129,8 @@ impl<'a> GroupBootstrap<'a> {
             .retain(|id, _| waiting.iter().any(|(_, record)| record.id == *id));
         let mut attempts = Vec::new();
         for (group, record) in waiting {
-            let waited = now - *self.since.entry(record.id).or_insert(now);
+            let since = *self.since.entry(record.id).or_insert(now);
+            let waited = now - since;
             let state = &state;
             attempts.push(async move {
                 let result = bootstrap(cluster, state, &group, record, waited).await;

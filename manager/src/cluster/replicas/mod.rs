@@ -132,6 +132,7 @@ impl Replicas {
             );
         }
 
+        // Mark each group as opening, and leave out those that are already opening or being deleted.
         closed.retain(|(_, name)| self.mark_opening(name));
         if closed.is_empty() {
             return;
@@ -155,7 +156,10 @@ impl Replicas {
         // Check and insert atomically, so that any later deletion waits for the group to open.
         self.opening.send_if_modified(|opening| {
             let is_deleting = self.deleting.borrow().values().any(|group| group == name);
-            !is_deleting && opening.insert(name.clone())
+            if is_deleting {
+                return false;
+            }
+            opening.insert(name.clone())
         })
     }
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::Replicas;
 use super::group_bootstrap::GroupBootstrap;
+use super::{Replicas, UNKNOWN_FLOOR};
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::Inventory;
@@ -114,7 +114,11 @@ impl Placement {
             };
             let is_member = group.voters.contains(&me) || group.learners.contains(&me);
             // A cluster node that does not store the group has left it.
-            let is_here = is_member && (!in_cluster || stored.contains_key(&id));
+            let is_here = if in_cluster {
+                is_member && stored.contains_key(&id)
+            } else {
+                is_member
+            };
             let is_closed = cluster.local.operations(&group.name).is_err();
             if is_here && is_closed {
                 closed.push((id, group.name.clone()));
@@ -138,8 +142,9 @@ impl Placement {
         }
         for (id, name) in self.inventory.stored() {
             // No group relies on a node that has left it and does not know its floor.
-            let left = self.inventory.has_left(id) == Left::Noted(String::new());
-            if state.retired.contains(&id) || (left && !self.cluster.has_role(&name, id)) {
+            let lacks_floor = self.inventory.has_left(id) == Left::Noted(UNKNOWN_FLOOR.to_owned());
+            let is_abandoned = || lacks_floor && !self.cluster.has_role(&name, id);
+            if state.retired.contains(&id) || is_abandoned() {
                 self.replicas.delete(name, id);
             }
         }

@@ -49,10 +49,11 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
     let mut next_dial = Instant::now();
     loop {
         let finished = restore.finished_groups();
-        if stored.as_ref() != Some(&finished)
-            && unfinished_restore::store(cluster.transport(), Some(&finished)).await
-        {
-            stored = Some(finished);
+        if stored.as_ref() != Some(&finished) {
+            let is_stored = unfinished_restore::store(cluster.transport(), Some(&finished)).await;
+            if is_stored {
+                stored = Some(finished);
+            }
         }
         if restore.phase() == RestorePhase::Forced && Instant::now() >= next_dial {
             redial_refusing_peers(cluster);
@@ -74,10 +75,9 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
                 .await;
             cluster.set_group_problem(&cluster.meta_name, None);
             stored = None;
+            let is_cleared = unfinished_restore::store(cluster.transport(), None).await;
             // One of those groups may have been opened in the meantime.
-            if unfinished_restore::store(cluster.transport(), None).await
-                && has_caught_up(cluster, inventory, &state)
-            {
+            if is_cleared && has_caught_up(cluster, inventory, &state) {
                 return;
             }
         }

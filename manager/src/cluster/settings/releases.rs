@@ -102,7 +102,10 @@ fn connected(cluster: &Cluster, node: u64) -> Option<Versions> {
         protocol: peer.version()?,
         release: peer.status().release?,
     };
-    peer.is_linked().then_some(versions)
+    if !peer.is_linked() {
+        return None;
+    }
+    Some(versions)
 }
 
 /// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can
@@ -255,9 +258,11 @@ pub(crate) fn record(
         let is_new_release = state
             .release
             .is_none_or(|recorded| recorded.active < release);
-        if is_new_release || (may_switch_protocol && lacks_protocol(&state, PROTOCOL_VERSION)) {
+        let should_switch_to =
+            |version: u16| may_switch_protocol && lacks_protocol(&state, version);
+        if is_new_release || should_switch_to(PROTOCOL_VERSION) {
             match check_all(cluster, &state, release, Instant::now() + patience).await {
-                Ok(version) if may_switch_protocol && lacks_protocol(&state, version) => {
+                Ok(version) if should_switch_to(version) => {
                     let switch = MetaCommand::Protocol(version);
                     cluster.record(switch, deadline).await?;
                 }

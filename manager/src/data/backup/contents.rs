@@ -264,7 +264,9 @@ fn encode_own<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
     let bytes = LargeValue::encode(value)
         .and_then(|encoded| encoded.verify_with(decode_own))
         .map_err(io::Error::other)?;
-    Ok([&[MESSAGE_PACK][..], &bytes].concat().into())
+    let tag: &[u8] = &[MESSAGE_PACK];
+    let tagged = [tag, &bytes].concat();
+    Ok(tagged.into())
 }
 
 /// Decodes the output of [`encode_own`].

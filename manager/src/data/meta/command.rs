@@ -68,6 +68,7 @@ impl NewGroup {
         let mut groups = Vec::new();
         for name in names {
             let group = Self::new(name, turns.by_ref().take(replicas.min(nodes.len())));
+            // Choose the voter that leads the fewest groups so far. One without an entry sorts first.
             let founder = group
                 .voters
                 .iter()

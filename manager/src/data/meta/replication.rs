@@ -217,9 +217,8 @@ impl MetaState {
             return;
         };
         replication.vacating.retain(|node| {
-            self.nodes
-                .get(node)
-                .is_none_or(|entry| entry.standing != NodeStanding::Removed)
+            let standing = self.nodes.get(node).map(|entry| entry.standing);
+            standing != Some(NodeStanding::Removed)
         });
         replication
             .moves

@@ -347,11 +347,11 @@ impl MetaState {
         }
 
         // Adding a node again cancels a removal that has not got far.
-        if let Some(replication) = &mut self.replication
-            && replication.vacating.remove(&node)
-            && let Some(zones) = &mut self.zones
-        {
-            zones.vacating.remove(&node);
+        if let Some(replication) = &mut self.replication {
+            let was_vacating = replication.vacating.remove(&node);
+            if was_vacating && let Some(zones) = &mut self.zones {
+                zones.vacating.remove(&node);
+            }
         }
 
         let meta = self.meta.clone();

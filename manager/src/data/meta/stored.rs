@@ -169,8 +169,9 @@ impl<'de> Deserialize<'de> for MetaState {
         ];
         let read = deserializer.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
         let (retired, markers) = Markers::split(&read.retired);
+        let Uid(uid) = read.uid;
         Ok(Self {
-            uid: read.uid.0,
+            uid,
             nodes: read.nodes,
             groups: read.groups,
             meta: read.meta,

@@ -165,7 +165,8 @@ impl Zones {
         };
         let was_standby = group.standby.remove(&node);
         let is_voter = record.voters.contains(&node);
-        if was_standby || was_voter != is_voter {
+        let has_vote_changed = was_voter != is_voter;
+        if was_standby || has_vote_changed {
             group.voters = record
                 .voters
                 .iter()
@@ -194,6 +195,7 @@ impl Zones {
             } else if !record.voters.contains(&node) {
                 continue;
             }
+            // The vacating node is one of these voters or standbys, and no longer counts.
             group.voters = record.voters.len() + group.standby.len() - 1;
         }
     }
@@ -227,14 +229,17 @@ impl MetaState {
     /// Returns whether `node` is about to be removed. Only a cluster that records its operations,
     /// uses zones or has a replication factor knows that.
     pub(crate) fn is_vacating(&self, node: u64) -> bool {
-        self.zones
-            .as_ref()
-            .is_some_and(|zones| zones.vacating.contains(&node))
-            || self
-                .replication
-                .as_ref()
-                .is_some_and(|replication| replication.vacating.contains(&node))
-            || self.operations.removes(node)
+        if let Some(zones) = &self.zones
+            && zones.vacating.contains(&node)
+        {
+            return true;
+        }
+        if let Some(replication) = &self.replication
+            && replication.vacating.contains(&node)
+        {
+            return true;
+        }
+        self.operations.removes(node)
     }
 
     /// Brings the zone settings up to date after a change to the nodes or groups.
@@ -313,7 +318,11 @@ impl MetaState {
                 group.standby.insert(node);
             }
             SpreadRole::Released if group.standby.contains(&node) => {
-                record.place(node, is_meta.then_some(GroupRole::Learner));
+                if is_meta {
+                    record.place(node, Some(GroupRole::Learner));
+                } else {
+                    record.place(node, None);
+                }
                 group.standby.remove(&node);
             }
             SpreadRole::Standby | SpreadRole::Released => {}

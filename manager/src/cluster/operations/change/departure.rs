@@ -243,8 +243,8 @@ fn awaited(state: &MetaState, node: u64) -> Vec<&GroupName> {
             Some(role) => is_meta && role == GroupRole::Learner,
             None => true,
         };
-        if is_adding(state, name) || (state.lacks_replicas(name) && substitutes.iter().any(is_free))
-        {
+        let awaits_substitute = || state.lacks_replicas(name) && substitutes.iter().any(is_free);
+        if is_adding(state, name) || awaits_substitute() {
             awaited.push(name);
         }
     }

@@ -542,7 +542,8 @@ impl<'a> Change<'a> {
         let deadline = at_most(self.options.deadline, cluster.config().step_timeout);
         let replica = cluster.local.operations(group)?;
         let progress = replica.progress(deadline).await?;
-        Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
+        let is_lag_known = matches!(progress.lag.get(&self.node), Some(Some(_)));
+        Ok(is_lag_known)
     }
 
     /// Waits until `group` is bootstrapped, and returns the cluster state. Before the bootstrap,
@@ -570,7 +571,8 @@ impl<'a> Change<'a> {
         // completed removal from the cluster rules that out.
         let has_just_left = steps.contains(&ChangeStep::Remove);
         let is_removed = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
-        if *group == cluster.meta_name || (is_removed && !has_just_left) {
+        let was_notified = is_removed && !has_just_left;
+        if *group == cluster.meta_name || was_notified {
             return;
         }
 
@@ -624,5 +626,8 @@ fn goal(state: &MetaState, node: u64, target: Target, group: &GroupName) -> Opti
 /// Returns the ID of `group`, if the group exists and `node` should not be a member of it.
 fn removed_from(state: &MetaState, node: u64, group: &GroupName) -> Option<u64> {
     let record = state.groups.get(group)?;
-    record.role(node).is_none().then_some(record.id)
+    if record.role(node).is_some() {
+        return None;
+    }
+    Some(record.id)
 }

@@ -123,7 +123,9 @@ impl Change<'_> {
     /// Returns the stage of the recorded operation, or `None` if there is none or it has ended.
     pub(in crate::cluster) fn stage(&self) -> Option<Stage> {
         let state = self.cluster.meta.state();
-        Some(state.operations.get(self.operation?)?.stage)
+        let id = self.operation?;
+        let operation = state.operations.get(id)?;
+        Some(operation.stage)
     }
 
     /// Moves the operation to the stage `to`, unless another node has moved it on from `from`.
@@ -152,8 +154,10 @@ impl Change<'_> {
         loop {
             let from = self.stage().unwrap_or(Stage::Begun);
             self.advance_from(intent, from, to).await?;
-            if self.stage().is_none_or(|stage| stage == to) {
-                return Ok(());
+            match self.stage() {
+                Some(stage) if stage != to => {}
+                // The operation has reached the stage, or is not running.
+                _ => return Ok(()),
             }
         }
     }

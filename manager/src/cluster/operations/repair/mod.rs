@@ -305,7 +305,10 @@ impl Repair<'_> {
     /// Returns the source that this repair has recorded for `group`.
     fn source_of(&self, state: &MetaState, group: &LostGroup) -> Option<u64> {
         let repaired = state.operations.repaired.get(&group.id)?;
-        (repaired.operation == self.id).then_some(repaired.source)
+        if repaired.operation != self.id {
+            return None;
+        }
+        Some(repaired.source)
     }
 
     /// Records the node from which each of the `lost` groups continues.

@@ -113,9 +113,11 @@ impl RepairService {
             .filter_map(|&node| NodeId::new(node).ok())
             .find(|&node| {
                 let is_admitted = transport.roster().standing(node) != Standing::Removed;
-                node == transport.node_id()
-                    || (is_admitted && request.is_final)
-                    || transport.peer(node).is_linked()
+                if node == transport.node_id() {
+                    return true;
+                }
+                let is_wrongly_admitted = is_admitted && request.is_final;
+                is_wrongly_admitted || transport.peer(node).is_linked()
             })
     }
 
@@ -277,7 +279,10 @@ impl RepairService {
             if head.is_none() {
                 reader = None;
             }
-            let id = head.as_ref().map_or(remaining, |head| head.group.id);
+            let id = match &head {
+                Some(head) => head.group.id,
+                None => remaining,
+            };
             let Some(position) = positions.remove(&id) else {
                 continue;
             };
@@ -285,13 +290,18 @@ impl RepairService {
                 continue;
             };
 
-            let head = head.as_ref().filter(|head| head.group.last_index.is_some());
+            let backed_up = match (&head, &mut reader) {
+                (Some(head), Some(reader)) if head.group.last_index.is_some() => {
+                    Some((head, reader))
+                }
+                _ => None,
+            };
             let takeover = Takeover {
                 me: &me.record,
                 lost,
                 position: &position,
                 newest: newest.remove(&id).unwrap_or_default(),
-                backup: head.zip(reader.as_mut()),
+                backup: backed_up,
             };
             match self.take_one(group, id, takeover).await {
                 Ok(()) => tracing::warn!(

@@ -191,7 +191,8 @@ impl Survey<'_> {
             .state
             .replication_factor(name)
             .unwrap_or(remaining + lost);
-        remaining * 2 <= former
+        let has_majority = remaining * 2 > former;
+        !has_majority
     }
 
     /// Returns which failed replica of the group `name` the repair may delete.
@@ -619,7 +620,10 @@ impl<'a> Replicas<'a> {
             let can_vote = self
                 .state_of(candidate.copy)
                 .is_some_and(|state| state.can_vote);
-            if can_vote && (!candidate.is_outvoted || Some(candidate.copy) == chosen) {
+            if !can_vote {
+                continue;
+            }
+            if !candidate.is_outvoted || Some(candidate.copy) == chosen {
                 intact.push(candidate.copy);
             }
         }

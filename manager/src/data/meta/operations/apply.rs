@@ -326,7 +326,10 @@ impl MetaState {
                     }
                     _ => self.role_in(group, *node).is_some(),
                 };
-                return (!is_wanted).then_some(Outcome::Cancelled);
+                if is_wanted {
+                    return None;
+                }
+                return Some(Outcome::Cancelled);
             }
             Intent::Add { .. } | Intent::Repair { .. } => false,
             Intent::Remove { node } => is_removed(*node),
@@ -338,6 +341,6 @@ impl MetaState {
                 .all(|(name, group)| group.founded || name.family() != family),
             Intent::Retire { .. } => true,
         };
-        is_done.then_some(Outcome::Done)
+        if is_done { Some(Outcome::Done) } else { None }
     }
 }

@@ -190,7 +190,10 @@ impl Intent {
             ) => vec![MetaCommand::Place {
                 node: *node,
                 groups: GroupSelection::Some([group.clone()].into()),
-                role: (stage == Stage::Copying).then_some(*role),
+                role: match stage {
+                    Stage::Copying => Some(*role),
+                    _ => None,
+                },
             }],
             _ => Vec::new(),
         })
