@@ -304,7 +304,9 @@ fn check_table(sql: &Connection, table: &str) -> Result<()> {
         if has_five_duplicates && number.is_some_and(|number| number > 4) {
             return Err(refusal("six columns have the same name; rename them"));
         }
-        has_five_duplicates |= number == Some(4);
+        if number == Some(4) {
+            has_five_duplicates = true;
+        }
 
         // A default that calls a function is tried out, which fails if the function is refused.
         let default: Option<String> = column.get("dflt_value")?;
@@ -341,7 +343,10 @@ fn watch_scripts(sql: &Connection, shared: &Arc<Mutex<Progress>>) -> Result<()> 
 
     let progress = Arc::clone(shared);
     sql.update_hook(Some(move |_: Action, _: &str, _: &str, id: i64| {
-        lock(&progress).has_last_id |= id == i64::MAX;
+        let mut progress = lock(&progress);
+        if id == i64::MAX {
+            progress.has_last_id = true;
+        }
     }))?;
 
     let progress = Arc::clone(shared);

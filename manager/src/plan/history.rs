@@ -32,7 +32,9 @@ pub(crate) struct Entry<L> {
 impl<L: Ord> Entry<L> {
     /// Returns whether no log can contain both entries, because IDs rise together with indexes.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
-        self.id.cmp(&other.id) != self.index.cmp(&other.index)
+        let order_by_id = self.id.cmp(&other.id);
+        let order_by_index = self.index.cmp(&other.index);
+        order_by_id != order_by_index
     }
 }
 
@@ -78,11 +80,10 @@ impl<L: Ord> History<L> {
         let Some(committed) = &older.committed else {
             return true;
         };
-        !self
-            .last
-            .iter()
-            .chain(&self.committed)
-            .any(|entry| entry.contradicts(committed))
+        let contradicts = |entry: &Entry<L>| entry.contradicts(committed);
+        let has_contradiction = self.last.as_ref().is_some_and(contradicts)
+            || self.committed.as_ref().is_some_and(contradicts);
+        !has_contradiction
     }
 }
 

@@ -15,6 +15,7 @@ use super::schedule::needed_again;
 use super::voters::{Inputs, remaining_voters, will_resize};
 use crate::GroupName;
 use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
+use crate::observation::compare::Doubt;
 use crate::observation::peers::Table;
 
 /// A node whose vote is about to be given or taken, and the actual membership of its group.
@@ -48,7 +49,9 @@ enum Unzoned {
 
 /// Returns whether `voters` keep a majority after the loss of any zone.
 fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, unzoned: Unzoned) -> bool {
-    let verdict = Table::default().verdict(0, voters.iter().copied());
+    // An empty table gives the same verdict for every group.
+    let any_group = 0;
+    let verdict = Table::default().verdict(any_group, voters.iter().copied());
     voters.iter().all(|&voter| {
         let lost_zone = state.zone(voter);
         verdict.survives(&|node| match state.zone(node) {
@@ -56,6 +59,16 @@ fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, unzoned: Unzoned
             None => unzoned == Unzoned::InEveryZone,
         })
     })
+}
+
+/// The order in which outgoing voters give their votes to a new one. The fields are compared from the
+/// first to the last, and the lowest value goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DepartureOrder {
+    needs_substitute: bool,
+    can_store: bool,
+    doubt: Reverse<Doubt>,
+    is_in_other_zone: bool,
 }
 
 /// The sets of voters that a group could have after a [`VoteChange`].
@@ -101,15 +114,17 @@ impl Alternatives {
             .collect();
 
         let partner = if !voters.contains(&node) {
-            outgoing.iter().copied().min_by_key(|&voter| {
-                (
-                    !is_spare(voter),
-                    can_store(voter),
-                    Reverse(doubt(voter)),
-                    is_in_other_zone(voter),
-                )
-            })
+            outgoing
+                .iter()
+                .copied()
+                .min_by_key(|&voter| DepartureOrder {
+                    needs_substitute: !is_spare(voter),
+                    can_store: can_store(voter),
+                    doubt: Reverse(doubt(voter)),
+                    is_in_other_zone: is_in_other_zone(voter),
+                })
         } else if can_store(node) {
+            // Prefer the least doubtful learner, and then one in the node's own zone.
             incoming
                 .iter()
                 .copied()
@@ -144,7 +159,9 @@ impl Alternatives {
 /// Returns `voters` without `node` if it is among them, and otherwise with `node`.
 fn with_vote_toggled(voters: &BTreeSet<u64>, node: u64) -> BTreeSet<u64> {
     let mut toggled = voters.clone();
-    if !toggled.remove(&node) {
+    if voters.contains(&node) {
+        toggled.remove(&node);
+    } else {
         toggled.insert(node);
     }
     toggled
@@ -164,8 +181,11 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     let is_voter = voters.contains(&node);
 
     // The record has changed since the step was planned, and no longer asks for it.
-    let is_outdated = record.voters.contains(&node) == is_voter
-        || (is_voter && needed_again(state, table, group) == Some(node));
+    let is_outdated = if is_voter {
+        record.voters.contains(&node) || needed_again(state, table, group) == Some(node)
+    } else {
+        !record.voters.contains(&node)
+    };
     if is_outdated && !change.is_forced {
         return Way::Later;
     }
@@ -244,7 +264,12 @@ fn after_removals(
         return None;
     }
     let remaining = remaining_voters(Inputs::new(state, table), change.group)?;
-    if remaining.contains(&node) == voters.contains(&node) {
+    let is_step_towards_remaining = if voters.contains(&node) {
+        !remaining.contains(&node)
+    } else {
+        remaining.contains(&node)
+    };
+    if !is_step_towards_remaining {
         return None;
     }
     Some(remaining)

@@ -90,14 +90,19 @@ impl Rank {
     /// Returns the part of the position [as the leader](Self::as_leader) for which a leader resigns.
     pub(crate) fn ability(self) -> impl Ord + Copy {
         // Leadership would not stay on a replica that lags or is drained, however sound it is.
-        let obstacle = (self.fitness.max(Fitness::Impaired), self.is_drained);
-        (obstacle, self.doubt, self.fitness)
+        // Both therefore outweigh doubt, whereas a mere impairment counts only after it.
+        let serious_unfitness = match self.fitness {
+            Fitness::Fit | Fitness::Impaired => None,
+            Fitness::Lagging | Fitness::Unable => Some(self.fitness),
+        };
+        (serious_unfitness, self.is_drained, self.doubt, self.fitness)
     }
 
     /// Returns the replica's position as the source of a copy.
     pub(crate) fn as_source(self) -> impl Ord + Copy {
         // A replica that is down or lags would hold the request until its timeout.
-        (self.doubt, self.is_down || self.fitness >= Fitness::Lagging)
+        let would_stall = self.is_down || self.fitness >= Fitness::Lagging;
+        (self.doubt, would_stall)
     }
 
     /// Returns the node's position as one that keeps or receives a replica.
@@ -223,11 +228,13 @@ pub(crate) fn should_move(
     }
 
     // Otherwise only a better zone is a reason, and only once the links and the leader are stable.
-    candidate_rank.zone < leader_rank.zone
-        && settled_cuts <= leader_rank.cuts
-        && cuts(table, candidate, STABLE, STABLE) <= leader_rank.cuts
-        && led_for >= STABLE
-        && !is_young(table, leader, candidate, STABLE)
+    let has_better_zone = candidate_rank.zone < leader_rank.zone;
+    if !has_better_zone || settled_cuts > leader_rank.cuts {
+        return false;
+    }
+    let has_stable_links = cuts(table, candidate, STABLE, STABLE) <= leader_rank.cuts;
+    let is_leader_stable = led_for >= STABLE;
+    has_stable_links && is_leader_stable && !is_young(table, leader, candidate, STABLE)
 }
 
 #[cfg(test)]

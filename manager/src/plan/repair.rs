@@ -63,18 +63,27 @@ pub(crate) struct Candidate {
     pub(crate) is_recorded: bool,
 }
 
+/// The order of the candidates. The fields are compared from the first to the last, and the highest
+/// value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    is_not_outvoted: bool,
+    rank: usize,
+    is_replica: bool,
+    is_undisputed: bool,
+    is_recorded: bool,
+}
+
 /// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A disputed
 /// copy may be right, so no writes are given up to avoid it. A replica is preferred to an equally recent
 /// backup, which would have to be loaded.
 pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
-    let best = candidates.iter().max_by_key(|candidate| {
-        (
-            !candidate.is_outvoted,
-            candidate.rank,
-            candidate.copy.node.is_some(),
-            !candidate.is_disputed,
-            candidate.is_recorded,
-        )
+    let best = candidates.iter().max_by_key(|candidate| Preference {
+        is_not_outvoted: !candidate.is_outvoted,
+        rank: candidate.rank,
+        is_replica: candidate.copy.node.is_some(),
+        is_undisputed: !candidate.is_disputed,
+        is_recorded: candidate.is_recorded,
     })?;
     Some(best.copy)
 }

@@ -81,7 +81,8 @@ pub(crate) fn begin(
             .groups
             .get(group)
             .is_some_and(|record| !table.leaderless.contains(&record.id));
-        if has_leader && (moving.stage == MoveStage::Adding || moving.to.is_none()) {
+        let copies_or_deletes = moving.stage == MoveStage::Adding || moving.to.is_none();
+        if has_leader && copies_or_deletes {
             slots.take(moving.from, moving.to, is_repair(moving.from));
         }
     }
@@ -110,7 +111,8 @@ pub(crate) fn begin(
             continue;
         }
 
-        if slots.take(*from, *to, is_repair(*from)) {
+        let is_within_limit = slots.take(*from, *to, is_repair(*from));
+        if is_within_limit {
             let step = MoveStep::Begin {
                 voters: record.voters.clone(),
                 from: *from,
@@ -153,7 +155,11 @@ pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) 
     // The meta group may have fewer voters than its factor on purpose.
     let is_needed = !state.is_meta_group(group) && state.lacks_replicas(group);
     let is_available = !state.is_vacating(node) && !table.is_lost(node);
-    (moving.to.is_none() && is_needed && is_available).then_some(node)
+    let has_substitute = moving.to.is_some();
+    if !has_substitute && is_needed && is_available {
+        return Some(node);
+    }
+    None
 }
 
 /// The time for which the new replica of a move has made no progress.
@@ -192,6 +198,7 @@ pub(crate) fn why_hopeless(
     let other_voters = record.voters.iter().copied().filter(|&voter| voter != to);
     let can_commit = table.verdict(record.id, other_voters).can_commit();
     let limit = if stall.has_responded {
+        // Each strike doubles the limit.
         patience * (COPY_PATIENCE << stall.strikes)
     } else {
         patience

@@ -73,9 +73,9 @@ impl<'a> Stops<'a> {
         let has_something_to_lose = |promise| match *intent {
             Intent::Drain { node, .. } => {
                 let own = verdict.voters.iter().find(|voter| voter.node == node);
-                (own.is_some() || self.state.role_in(name, node).is_some())
-                    && verdict.is_served()
-                    && own.is_none_or(|voter| voter.state != VoterState::Down)
+                let has_replica = own.is_some() || self.state.role_in(name, node).is_some();
+                let is_down = own.is_some_and(|voter| voter.state == VoterState::Down);
+                has_replica && verdict.is_served() && !is_down
             }
             // Without a drain, the leader itself keeps the votes that the group needs.
             _ => {

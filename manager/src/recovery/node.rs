@@ -218,7 +218,7 @@ impl StoppedNode {
             let mut heads = self.heads().await?;
             let is_replaced = |_| false;
             self.check_damage(is_replaced)?;
-            // The meta group comes first.
+            // The meta group comes first, because `false` sorts before `true`.
             heads.sort_by_key(|head| head.group.id != self.meta_id);
             let header = self.header(cluster, heads.len());
             let mut writer = Writer::start(output, header, WAIT_MAX).await?;
@@ -263,7 +263,8 @@ impl StoppedNode {
         let (Some(epoch), Ok(node)) = (header.epoch, NodeId::new(header.node)) else {
             return Ok(false);
         };
-        Ok(self.directory.last_epoch_of(node)? > Some(epoch))
+        let last_epoch = self.directory.last_epoch_of(node)?;
+        Ok(last_epoch.is_some_and(|last_epoch| last_epoch > epoch))
     }
 
     /// Fails if the data of a group is damaged, unless `is_replaced` returns `true` for its ID.

@@ -373,6 +373,7 @@ impl Recovery {
             _ => stored_uid,
         };
         Ok(Journal {
+            // The ID 0 means that a node is in no cluster.
             uid: chance::random::<u128>().max(1),
             former,
             finished: None,
@@ -382,7 +383,9 @@ impl Recovery {
 
     /// Returns the header of the file at the position `file`, if the copy is in a file.
     fn header(&self, file: Option<usize>) -> Option<&BackupHeader> {
-        Some(&self.files.get(file?)?.summary.header)
+        let position = file?;
+        let file = self.files.get(position)?;
+        Some(&file.summary.header)
     }
 
     /// Returns the node whose data a copy holds, or `None` for an online backup. A copy without a
@@ -532,7 +535,8 @@ fn check_origin(file: &BackupFile, uid: u128, node: &StoppedNode) -> Result<(), 
     let name = &node.meta_name;
     let id = node.meta_id;
     let first = file.summary.groups.first();
-    if first.is_none_or(|first| first.name != *name || first.id != id) {
+    let begins_with_meta = first.is_some_and(|first| first.name == *name && first.id == id);
+    if !begins_with_meta {
         let reason =
             format!("it has no group {name} with ID {id}, so another application wrote it");
         return Err(foreign(file, reason));

@@ -166,9 +166,13 @@ pub(super) fn newest<C: RaftTypeConfig>(copies: &[Found<'_>]) -> Outcome<Option<
             Some(BackupKind::Export) | None => Source::Replica(history),
         });
     }
-    let ranked = copies.iter().zip(history::rank(&sources)).enumerate();
-    let best = ranked.min_by_key(|&(_, (copy, rank))| (copy.is_outvoted, Reverse(rank)));
-    Ok(best.map(|(position, _)| position))
+    let ranks = history::rank(&sources);
+    let best = (0..copies.len()).min_by_key(|&position| {
+        let outvoted_last = copies[position].is_outvoted;
+        let most_recent_first = Reverse(ranks[position]);
+        (outvoted_last, most_recent_first)
+    });
+    Ok(best)
 }
 
 struct Typed<C: RaftTypeConfig, L, SM, S> {
@@ -305,6 +309,7 @@ where
             let covered = current
                 .as_ref()
                 .and_then(|current| current.meta.last_log_id.clone());
+            // The snapshot must cover every entry that the log no longer has.
             if covered < log.last_purged_log_id {
                 current = Some(self.build_snapshot().await?);
             }
@@ -461,7 +466,9 @@ where
             let alone = Self::standard()?.initial(BTreeMap::from([(id, C::Node::of(me))]));
             #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
             let mut entries = vec![C::Entry::new_membership(last.clone(), alone.into())];
-            if let Some((command, convert)) = command.zip(self.command) {
+            if let Some(command) = command
+                && let Some(convert) = self.command
+            {
                 last = LogIdOf::<C>::new(leader, index.saturating_add(1));
                 entries.push(C::Entry::new_normal(last.clone(), convert(command)));
             }

@@ -91,6 +91,7 @@ impl Trace {
 
     /// Records that the calling future has reached `stage`, if that future is traced.
     pub fn enter_current(stage: Stage) {
+        // An error only means that the future is not traced.
         CURRENT
             .try_with(|trace| trace.enter(stage, Instant::now()))
             .unwrap_or_default();

@@ -73,6 +73,7 @@ impl Node {
             closing.cancel();
             drop(timeout(REQUESTS_TIMEOUT, server).await);
             let shut_down = self.shutdown().await;
+            // The reason why the node has stopped takes precedence over a failed shutdown.
             ended.and(shut_down)
         })
     }

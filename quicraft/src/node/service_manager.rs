@@ -64,7 +64,9 @@ pub(super) async fn report_health(manager: &RaftManager) -> Infallible {
         }
         match notify(&address, &states) {
             Ok(()) => {
-                has_started |= ends_start;
+                if ends_start {
+                    has_started = true;
+                }
                 reported_status = status;
             }
             Err(error) if !has_warned => {

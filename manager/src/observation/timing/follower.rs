@@ -167,7 +167,7 @@ impl Following {
             }
             Pause::Retry(random) => {
                 let pause = back_off(step, 2, self.attempts);
-                // The random part adds up to half of the pause.
+                // `random` is below 256, so it adds up to half of the pause.
                 pause + pause * u32::from(random) / 512
             }
         }

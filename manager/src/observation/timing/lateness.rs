@@ -35,7 +35,8 @@ impl Flow {
     }
 
     const fn is_bulk(self) -> bool {
-        self.bytes >= BULK_BYTES && self.bytes / BULK_PACKET_BYTES >= self.packets
+        let has_large_packets = self.bytes / BULK_PACKET_BYTES >= self.packets;
+        self.bytes >= BULK_BYTES && has_large_packets
     }
 }
 
@@ -172,7 +173,8 @@ impl Lateness {
             self.score = self.score.saturating_sub(1);
         }
         // A slow peer must recover completely, so that leadership does not move back and forth.
-        self.is_slow = self.score >= LATENESS_SLOW || (self.is_slow && self.score > 0);
+        let is_recovering = self.is_slow && self.score > 0;
+        self.is_slow = self.score >= LATENESS_SLOW || is_recovering;
     }
 
     fn update_usual(&mut self, round_trip: Duration) {

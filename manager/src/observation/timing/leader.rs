@@ -170,8 +170,10 @@ impl<A: Clone + PartialEq> Leading<A> {
         };
         let repeats = is_heard && group.followers.iter().any(needs_another);
         let due = match (self.waking, self.last_heartbeat) {
+            // A request has woken the group, and the first heartbeat is still to be sent.
             (Some(first), None) => first,
             (Some(first), Some(last)) if last < first => first,
+            // The group is still waking up, so it repeats that heartbeat early.
             (Some(first), Some(last)) if repeats && last < first + WAKING_TIME => last + pause,
             (_, Some(last)) => last + interval,
             (None, None) => now,
@@ -201,9 +203,14 @@ impl<A: Clone + PartialEq> Leading<A> {
         let transfer_failed = group.transferring_for.is_some_and(|time| time >= timeout);
         Plan {
             heartbeat,
-            serves: has_quorum && !transfer_failed && self.stalled <= STALL_MAX + timeout,
+            serves: has_quorum && !transfer_failed && !self.is_stuck(timeout),
             next,
         }
+    }
+
+    /// Returns whether the leader has waited too long for a quorum, which may take `timeout` to respond.
+    fn is_stuck(&self, timeout: Duration) -> bool {
+        self.stalled > STALL_MAX + timeout
     }
 
     /// Records the group's current `activity`, and returns the time at which it was first seen.

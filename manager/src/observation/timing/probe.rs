@@ -330,7 +330,10 @@ impl Probed {
     /// Records a response. `changes` is `None` if the peer uses fixed timing.
     fn responded(&mut self, round_trip: Duration, changes: Option<Changes>) -> Affected {
         self.detector.responded(round_trip);
-        let has_switched = changes.is_some() != self.roles.is_some();
+        let has_switched_timing = match changes {
+            Some(_) => self.roles.is_none(),
+            None => self.roles.is_some(),
+        };
         let changed = match changes {
             Some(changes) => self.roles.get_or_insert_default().apply(changes),
             None => {
@@ -338,7 +341,7 @@ impl Probed {
                 Vec::new()
             }
         };
-        if has_switched {
+        if has_switched_timing {
             Affected::All
         } else {
             Affected::Only(changed)

@@ -68,11 +68,12 @@ impl OwnRoles {
     /// Records this node's role in `group`. This counts as a change even if the role is the same.
     pub(super) fn set(&mut self, group: u64, role: Role) {
         self.last.change += 1;
-        if let Some(previous) = self.latest.insert(group, self.last.change)
-            && let Some((_, previous_role)) = self.changes.remove(&previous)
-            && previous_role == Role::Absent
-        {
-            self.closed -= 1;
+        let previous_change = self.latest.insert(group, self.last.change);
+        if let Some(previous_change) = previous_change {
+            let replaced = self.changes.remove(&previous_change);
+            if let Some((_, Role::Absent)) = replaced {
+                self.closed -= 1;
+            }
         }
         self.changes.insert(self.last.change, (group, role));
         if role == Role::Absent {
@@ -120,13 +121,17 @@ impl OwnRoles {
             .take(ROLES_PER_RESPONSE_MAX)
             .map(|(_, role)| *role)
             .collect();
-        let next = later.next().map(|(change, _)| *change);
+        let first_omitted = later.next().map(|(change, _)| *change);
+        let last_covered = match first_omitted {
+            Some(omitted) => omitted - 1,
+            None => self.last.change,
+        };
         Changes {
             cursor: Cursor {
-                change: next.map_or(self.last.change, |next| next - 1),
+                change: last_covered,
                 ..self.last
             },
-            complete: next.is_none(),
+            complete: first_omitted.is_none(),
             roles,
         }
     }

@@ -125,5 +125,8 @@ impl Signals {
 
 /// Clears `flag`, and returns whether it was set. A flag that is already clear is only read.
 fn take_flag(flag: &AtomicBool) -> bool {
-    flag.load(SeqCst) && flag.swap(false, SeqCst)
+    if !flag.load(SeqCst) {
+        return false;
+    }
+    flag.swap(false, SeqCst)
 }

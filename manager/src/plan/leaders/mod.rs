@@ -59,9 +59,12 @@ pub(crate) struct Candidate {
 /// Returns the best of `candidates` as the next leader of one group. `salt` breaks ties, so that
 /// groups with different salts go to different nodes.
 pub(crate) fn successor(candidates: impl Iterator<Item = Candidate>, salt: u64) -> Option<u64> {
-    candidates
-        .min_by_key(|&Candidate { node, rank, lag }| (rank.as_leader(), lag, node ^ salt))
-        .map(|candidate| candidate.node)
+    // Prefer the best rank, and then the smallest lag.
+    let best = candidates.min_by_key(|candidate| {
+        let tie_breaker = candidate.node ^ salt;
+        (candidate.rank.as_leader(), candidate.lag, tie_breaker)
+    })?;
+    Some(best.node)
 }
 
 /// A planned leadership transfer.
@@ -157,7 +160,11 @@ impl<'a> Assignment<'a> {
     fn moves(&self, node: u64) -> i64 {
         let is_moved_now = self.holder != self.group.leader;
         let would_be_moved = node != self.group.leader;
-        i64::from(would_be_moved) - i64::from(is_moved_now)
+        match (is_moved_now, would_be_moved) {
+            (false, true) => 1,
+            (true, false) => -1,
+            (false, false) | (true, true) => 0,
+        }
     }
 }
 

@@ -16,6 +16,18 @@ pub(super) enum Balance {
     AcrossFamilies,
 }
 
+/// The order of the exchanges that could spread a group better. The fields are compared from the first
+/// to the last, and the lowest value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ExchangeOrder<C> {
+    penalty: Penalty,
+    receiver_cost: C,
+    source_doubt: Reverse<Doubt>,
+    source_load: Reverse<Load>,
+    from: usize,
+    to: usize,
+}
+
 impl Model<'_> {
     /// Returns the next change that replaces a departing voter, or adds a missing one.
     pub(super) fn replenish(&self, group: usize) -> Option<Change> {
@@ -26,10 +38,12 @@ impl Model<'_> {
             .copied()
             .filter(|&voter| group.loses(&self.nodes[voter]));
         let remaining = group.voters.len() - departing.clone().count();
+        // The voter that is least fit to hold a replica goes first.
         let from = departing.min_by_key(|&voter| Reverse(self.rank(group, voter).as_holder()));
 
         let change = if remaining < group.count {
             let change_to = |to: usize| Change { from, to: Some(to) };
+            // Prefer the best spread, and then the cheapest node.
             let to = self
                 .receivers(group)
                 .filter(|&to| self.is_possible(group, change_to(to)))
@@ -93,11 +107,10 @@ impl Model<'_> {
             .filter(|&from| doubt(from) == worst_doubt)
             .filter(|&from| self.is_possible(group, Change::remove(from)))
             .min_by_key(|&from| {
-                (
-                    self.penalty(group, Change::remove(from)),
-                    Reverse(self.rank(group, from).as_holder()),
-                    Reverse(self.load(group.family, from)),
-                )
+                let best_spread_first = self.penalty(group, Change::remove(from));
+                let least_fit_first = Reverse(self.rank(group, from).as_holder());
+                let fullest_first = Reverse(self.load(group.family, from));
+                (best_spread_first, least_fit_first, fullest_first)
             })?;
         Some(Change::remove(from))
     }
@@ -139,15 +152,13 @@ impl Model<'_> {
             .voters
             .iter()
             .flat_map(|&from| receivers.iter().map(move |&to| (from, to)))
-            .min_by_key(|&(from, to)| {
-                (
-                    self.penalty(group, Change::exchange(from, to)),
-                    self.cost(group, to),
-                    Reverse(self.rank(group, from).doubt),
-                    Reverse(self.load(group.family, from)),
-                    from,
-                    to,
-                )
+            .min_by_key(|&(from, to)| ExchangeOrder {
+                penalty: self.penalty(group, Change::exchange(from, to)),
+                receiver_cost: self.cost(group, to),
+                source_doubt: Reverse(self.rank(group, from).doubt),
+                source_load: Reverse(self.load(group.family, from)),
+                from,
+                to,
             })
             .map(|(from, to)| Change::exchange(from, to))?;
 
@@ -272,6 +283,7 @@ impl Model<'_> {
 
 /// Returns whether moving one replica between nodes with these loads makes the loads more even.
 fn improves_balance(from: Load, to: Load, balance: Balance) -> bool {
+    // If two loads differ by only one replica, a move merely swaps them.
     if to.in_family + 1 < from.in_family {
         return true;
     }

@@ -233,20 +233,25 @@ impl<'a> Model<'a> {
             Some(settings) if kind != Kind::Meta => Some(settings.policy.leader_zones.as_slice()),
             _ => None,
         };
+        let family = if is_evened {
+            Some(self.held.len() - 1)
+        } else {
+            None
+        };
+        let is_changing =
+            moving.is_some() || !record.founded || state.operations.rebuild_in(name).is_some();
+        let awaits_joining_voter = || kind == Kind::Factor && record.voters.iter().any(is_joining);
         self.groups.push(Group {
             name,
             record,
             kind,
             is_meta,
-            family: is_evened.then(|| self.held.len() - 1),
+            family,
             count,
             voters: Vec::new(),
             zones,
             size: i64::try_from(size).unwrap_or(i64::MAX),
-            is_busy: moving.is_some()
-                || !record.founded
-                || state.operations.rebuild_in(name).is_some()
-                || (kind == Kind::Factor && record.voters.iter().any(is_joining)),
+            is_busy: is_changing || awaits_joining_voter(),
             has_changed: false,
         });
 
@@ -400,9 +405,9 @@ impl<'a> Model<'a> {
     /// Returns the cost of giving `node` a vote in `group`: its rank, whether it needs a copy, and its
     /// load.
     pub(super) fn cost(&self, group: &Group<'_>, node: usize) -> impl Ord + Copy + use<> {
-        let is_standby = group.has_standby(self.nodes[node].id);
+        let needs_copy = !group.has_standby(self.nodes[node].id);
         let rank = self.rank(group, node).as_holder();
-        (rank, !is_standby, self.load(group.family, node))
+        (rank, needs_copy, self.load(group.family, node))
     }
 
     /// Returns the voters of `group` that need no substitute.

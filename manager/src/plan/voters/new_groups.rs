@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quicraft_transport::GroupId;
 
 use super::Inputs;
-use super::model::Model;
+use super::model::{Load, Model};
 use crate::data::meta::{MetaState, NUMBERS_END, NodeStanding};
 use crate::observation::peers::Disk;
 use crate::plan::rank::Rank;
@@ -19,6 +19,17 @@ use crate::{GroupName, NewGroup};
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
     let mut placer = Placer::new(inputs);
     names.iter().map(|name| placer.place(name)).collect()
+}
+
+/// The cost of making a node a voter of a new group. The fields are compared from the first to the last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    is_unavailable: bool,
+    may_not_receive: bool,
+    is_drained: bool,
+    voters_in_zone: usize,
+    new_groups: usize,
+    load: Load,
 }
 
 /// Places one new group after another. Nodes are identified by their positions in the model.
@@ -45,11 +56,13 @@ impl<'a> Placer<'a> {
     fn place(&mut self, name: &GroupName) -> Result<NewGroup, Vec<u64>> {
         let voters = self.choose_voters(name);
         let ids = voters.iter().map(|&voter| self.id(voter));
+        // The group has no ID yet, so use one that no replica has.
         let can_commit = self
             .model
             .table
             .verdict(NUMBERS_END, ids.clone())
             .can_commit();
+        // Prefer the voter that is best able to lead, and then the one that bootstraps the fewest groups.
         let founder = voters
             .iter()
             .copied()
@@ -91,21 +104,21 @@ impl<'a> Placer<'a> {
     }
 
     /// Returns the cost of adding `node` to the `voters` of the group `name`.
-    fn cost(&self, name: &GroupName, node: usize, voters: &[usize]) -> impl Ord + use<> {
+    fn cost(&self, name: &GroupName, node: usize, voters: &[usize]) -> Cost {
         let nodes = &self.model.nodes;
         let id = nodes[node].id;
         let voters_in_zone = voters
             .iter()
             .filter(|&&voter| nodes[voter].zone == nodes[node].zone)
             .count();
-        (
-            !self.is_available(id),
-            !self.model.table.may_receive(id),
-            self.rank(name, node).is_drained,
+        Cost {
+            is_unavailable: !self.is_available(id),
+            may_not_receive: !self.model.table.may_receive(id),
+            is_drained: self.rank(name, node).is_drained,
             voters_in_zone,
-            self.held[node],
-            self.model.load(None, node),
-        )
+            new_groups: self.held[node],
+            load: self.model.load(None, node),
+        }
     }
 
     fn rank(&self, name: &GroupName, node: usize) -> Rank {

@@ -86,6 +86,7 @@ pub(crate) fn put_response(reply: &mut BytesMut, response: Result<&[u8], &Refusa
 
 /// Decodes the responses in a `reply`. Each is what a call with only that command would return.
 pub(crate) fn responses(reply: Bytes) -> Result<Vec<Result<Bytes, Refusal>>, Malformed> {
+    // Every refusal code fits in 16 bits, and `REPLY` does not.
     items(reply, |label, bytes| match u16::try_from(label) {
         Ok(code) => Err(Refusal::new(
             RefusalCode::from_wire(code),

@@ -73,10 +73,11 @@ impl GroupClient {
 
         let config = self.origin.handle.config();
         let count = requests.len();
+        let is_proposal = first.bytes().is_some();
         let reply = if call.method == method::PROPOSE_NAMED && count > 1 {
             encode_commands(requests, config, encoder)
                 .map(|commands| call.propose_many(commands).boxed())
-        } else if first.bytes().is_some() && count > 1 {
+        } else if is_proposal && count > 1 {
             let text = "it has just restarted with an older protocol version";
             Err(MemberError::NotNow(text.to_owned()))
         } else {

@@ -32,6 +32,7 @@ const fn command_bytes_max(config: &TransportConfig, form: ValueForm) -> usize {
 /// Returns the maximum size in bytes of the response to a command, given the frame size limit in
 /// `config`.
 pub(crate) const fn answer_bytes_max(config: &TransportConfig) -> usize {
+    // One byte is the response's tag, and one names the form in which the rest is written.
     config.frame_bytes_max.saturating_sub(2)
 }
 

@@ -516,10 +516,14 @@ impl State {
             }
 
             bytes += ITEM_BYTES + head.bytes().unwrap_or(0);
-            let fits_call = batch.first().is_none_or(|first| {
-                head.question.may_join(&first.question)
-                    && bytes <= *bytes_max.get_or_insert_with(|| head.client.batch_bytes_max(node))
-            });
+            let fits_call = match batch.first() {
+                None => true,
+                Some(first) if head.question.may_join(&first.question) => {
+                    let limit = *bytes_max.get_or_insert_with(|| head.client.batch_bytes_max(node));
+                    bytes <= limit
+                }
+                Some(_) => false,
+            };
             if !fits_call {
                 self.waiting.push_front(head);
                 return (batch, None);
@@ -548,7 +552,7 @@ impl State {
         let Some(delay) = &self.delay else {
             return Duration::ZERO;
         };
-        // A wrong estimate must not refuse a request that has hardly waited.
+        // A wrong estimate must not refuse a request that has used less than a tenth of its time.
         let reserve_max = request.timeout() / 10 * 9;
         let reserve = match delay {
             Delay::Full { .. } if request.is_read() => self.pace.read_reserve(),
@@ -613,7 +617,8 @@ impl Watcher {
     async fn run(mut self, client: GroupClient) {
         while let Some(queue) = &self.queue {
             let leader = client.guide.leader();
-            if !queue.review() {
+            let has_requests = queue.review();
+            if !has_requests {
                 self.queue = None;
                 return;
             }

@@ -91,6 +91,7 @@ impl Guide for Members {
     fn others(&self) -> Vec<u64> {
         let mut members = (self.named)();
         let timed_out = lock(&self.timed_out.0);
+        // A member without a timeout has no position, and so comes first.
         members.sort_by_key(|member| timed_out.iter().position(|node| node == member));
         members
     }

@@ -129,6 +129,7 @@ impl Sender {
                 for attempt in parked {
                     in_flight.push(self.send(Arc::clone(&group), attempt));
                 }
+                // Continue only if another attempt has already ended.
                 ended = unconstrained(in_flight.next()).now_or_never().flatten();
             }
         }

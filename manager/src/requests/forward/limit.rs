@@ -16,9 +16,12 @@ const LIMIT_MIN: usize = 32 << 10;
 /// A proposal is slow if it is in flight for longer than its timeout divided by this number.
 const SLOW_DIVISOR: u32 = 4;
 
-/// The bounds on that time. The lower one keeps a short timeout on a long path from being mistaken
-/// for an overload. The upper one keeps a patient caller from building a queue for everyone else.
-const SLOW_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(2_500));
+/// The lower bound on that time, which keeps a short timeout on a long path from being mistaken for an
+/// overload.
+const SLOW_MIN: Duration = Duration::from_secs(1);
+
+/// The upper bound on that time, which keeps a patient caller from building a queue for everyone else.
+const SLOW_MAX: Duration = Duration::from_millis(2_500);
 
 /// The limit grows while proposals queue for at most the time after which they are slow, divided by
 /// this number. The margin is wide because the limits of all nodes grow together.
@@ -102,7 +105,11 @@ impl Limit {
         let (Some(longest), Some(latest)) = (self.longest, self.latest) else {
             return Duration::ZERO;
         };
-        let with_margin = |latency| self.overdue.clamp(latency, longest.latency * 2) * 3 / 2;
+        let with_margin = |latency: Duration| {
+            let expected = self.overdue.clamp(latency, longest.latency * 2);
+            // The margin is half of the expected latency.
+            expected * 3 / 2
+        };
         let reserve = with_margin(longest.latency).min(max);
 
         // If this would refuse every waiting proposal, a burst has ended. The latency is then unlikely to
@@ -131,7 +138,7 @@ impl Limit {
     /// Adjusts the limit. `in_flight` is the number of bytes in flight, including the sample's.
     pub(super) fn update(&mut self, sample: Sample, in_flight: usize, now: Instant) {
         let Sample { bytes, took, .. } = sample;
-        let slow = (sample.timeout / SLOW_DIVISOR).clamp(SLOW_BOUNDS.0, SLOW_BOUNDS.1);
+        let slow = (sample.timeout / SLOW_DIVISOR).clamp(SLOW_MIN, SLOW_MAX);
         if took > slow {
             // The part of the limit that is not in use has not caused the delay.
             let in_use = self.bytes.min(in_flight);
@@ -157,11 +164,16 @@ impl Limit {
         }
 
         if sample.is_limited {
-            let base = self.base.map_or(took, |base| base.min(took));
+            let base = match self.base {
+                Some(base) => base.min(took),
+                None => took,
+            };
             self.base = Some(base);
             // One large proposal more or less changes the latency of all others.
-            let afterwards = took.mul_f64(1.0 + bytes as f64 / in_flight.max(1) as f64);
-            if took <= base + slow / QUEUE_DIVISOR && afterwards <= slow {
+            let growth = bytes as f64 / in_flight.max(1) as f64;
+            let latency_after_growth = took.mul_f64(1.0 + growth);
+            let has_short_queue = took <= base + slow / QUEUE_DIVISOR;
+            if has_short_queue && latency_after_growth <= slow {
                 self.bytes += bytes;
             }
         }

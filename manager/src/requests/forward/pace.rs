@@ -75,7 +75,8 @@ impl Pace {
     /// the reserve left. The reserve then grows, so that this queue is not starved.
     pub(super) fn record_behind(&mut self, left: Duration, timeout: Duration, now: Instant) {
         let reserve = self.behind_reserve(timeout);
-        if left > reserve * 3 / 2 || reserve >= longest_reserve(timeout) {
+        let has_time_to_spare = left > reserve * 3 / 2;
+        if has_time_to_spare || reserve >= longest_reserve(timeout) {
             return;
         }
         let refused_since = *self.refused_since.get_or_insert(now);
@@ -112,12 +113,14 @@ impl Pace {
 
         let waiting = u32::try_from(waiting).unwrap_or(u32::MAX);
         let pause = CHANCE_INTERVAL / waiting.saturating_add(EXTRA_CHANCES);
-        // The leader's backlog must not run out during a pause.
+        // The leader's backlog must not run out during a pause, so the mean pause is at most a sixth of
+        // the initial reserve.
         let longest = BEHIND_RESERVE.min(timeout / 2) / 6;
         Some(pause.min(longest).max(PAUSE_MIN))
     }
 }
 
+/// Returns the limit on the reserve, which is three quarters of a proposal's `timeout`.
 fn longest_reserve(timeout: Duration) -> Duration {
     timeout / 4 * 3
 }

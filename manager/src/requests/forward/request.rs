@@ -166,7 +166,7 @@ impl GroupClient {
             body: Body::Command(proposal, size),
             repeatable: options.idempotent,
             deadline: options.deadline,
-            is_measured: |_| true,
+            is_measured: ALWAYS_MEASURED,
         };
 
         let served = self.ask(&origin.proposals, question).await?;

@@ -125,7 +125,11 @@ impl Route {
 
     fn take_turn(&mut self, others: &[u64]) -> Option<u64> {
         self.members = others.len();
-        let node = others.get(self.turn % others.len().max(1)).copied();
+        let node = if others.is_empty() {
+            None
+        } else {
+            Some(others[self.turn % others.len()])
+        };
         self.turn = self.turn.wrapping_add(1);
         node
     }
