@@ -144,8 +144,8 @@ impl Peer {
     /// Sends `request` followed by exactly `length` bytes of `source` on the Snapshot lane, and
     /// waits for the reply.
     ///
-    /// The transfer fails if there is no progress for `stall_limit` (at most one day), including
-    /// while it waits for a free transfer slot.
+    /// The transfer fails if there is no progress for `stall_limit` (at most one day). The wait for
+    /// a free transfer slot has no timeout, because the transfers that hold the slots have their own.
     ///
     /// # Errors
     ///

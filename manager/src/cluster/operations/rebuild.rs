@@ -560,6 +560,7 @@ impl Rebuild<'_> {
         let deadline = self.change.options.deadline;
         self.change
             .report(format_args!("node {} is taking a snapshot", self.source));
+        // An empty replica cannot catch up from a log that lacks its first entries.
         for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
             let nodes = Some([self.source].into());
             broadcast::act(cluster, nodes, only(self.group.name()), action, deadline).await;

@@ -54,7 +54,7 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
     Ok(bytes.freeze())
 }
 
-/// Encodes the header of a snapshot transfer in the format `form`. The header contains the
+/// Encodes the header of a snapshot transfer with `encoder`. The header contains the
 /// application's `Node` type, so it is encoded in the same way as other application values.
 pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     head: &T,
