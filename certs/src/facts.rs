@@ -82,8 +82,8 @@ impl CertificateFacts {
     /// the 5 minutes of backdating, which would otherwise be added again by every renewal.
     pub fn lifetime(&self) -> Duration {
         let period = Duration::from_secs(self.not_after.saturating_sub(self.not_before));
-        // Another issuer's certificate may be too short to have been backdated, so keep at least
-        // half of the period.
+        // Keep at least half of the period, because a certificate from another issuer may be
+        // short-lived and not backdated.
         period.saturating_sub(CLOCK_SKEW).max(period / 2)
     }
 

@@ -78,8 +78,9 @@ impl StagedFiles {
     /// Writes `text` to a temporary file next to `target`. The directory is created with mode 0700
     /// if needed.
     ///
-    /// A file that replaces another one gets that file's owner, group and mode, so that its reader
-    /// keeps its access. A file for [`Audience::Owner`] never gets permissions for all users.
+    /// A file that replaces another one gets that file's owner, group and mode, so that the process
+    /// that reads the file can still do so. A file for [`Audience::Owner`] never gets permissions
+    /// for all users.
     ///
     /// # Errors
     ///
@@ -198,8 +199,8 @@ impl Drop for StagedFiles {
             let leftover = match file.progress {
                 Progress::Temporary if !is_torn => &file.temporary,
                 Progress::Created => &file.target,
-                // A replaced file cannot be restored, so keep the files that belong with its
-                // replacement.
+                // A replaced file cannot be restored. If there is one, keep the remaining temporary
+                // files too, because they belong with its new content.
                 Progress::Temporary | Progress::Replaced => continue,
             };
             if let Err(error) = fs::remove_file(leftover) {
@@ -229,7 +230,7 @@ fn inherit_access(file: &File, target: &Path, audience: Audience) -> io::Result<
         })?;
     }
 
-    // If all users could access the old key, its mode is not worth keeping.
+    // If all users could access the old private file, keep only the owner's permissions.
     let was_open_to_all = old.mode() & 0o007 != 0;
     let was_exposed = audience == Audience::Owner && was_open_to_all;
     let mask = if was_exposed { 0o700 } else { 0o777 };

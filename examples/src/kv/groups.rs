@@ -102,8 +102,8 @@ impl Groups {
     /// cluster state. Also returns a handle to this node's copy of that state.
     pub(super) async fn meta(&self) -> Result<(KvSpec, Meta), OpenError> {
         let name = meta_name()?;
-        // The `meta` group stays small and the manager starts it, so use openraft's own snapshot
-        // policy.
+        // Use openraft's own snapshot policy. The `meta` group stays small, and the manager starts
+        // it without a `make_snapshots` task.
         let raft = openraft::Config {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             ..(*self.raft).clone()

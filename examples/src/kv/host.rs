@@ -275,9 +275,11 @@ impl KvHost {
     ///
     /// # Errors
     ///
-    /// Returns [`LowDiskSpace`] if the group needs a node that is low on disk space.
+    /// Returns [`LowDiskSpace`] if the group cannot form a majority without a node that is low on
+    /// disk space.
     pub fn check_space(&self, id: u64) -> Result<(), LowDiskSpace> {
-        // Building the name allocates, which nearly every write can avoid.
+        // Build the group name only if some disk is low, so that nearly all writes avoid the
+        // allocation.
         if self.manager.is_any_disk_low()
             && let Some(name) = self.name_of(id)
         {

@@ -303,7 +303,7 @@ impl Node {
         let refuse = async move {
             tokio::select! {
                 () = stop => {}
-                // The receiver is read below, before `run` returns.
+                // Ignore the result of `send`. The receiver is read below, before `run` returns.
                 error = host.refused() => drop(refused.send(error)),
             }
             host.refuse_requests();

@@ -3,8 +3,9 @@
 //!
 //! openraft stops a group that fails to install a snapshot, so a corrupt snapshot on the leader's
 //! disk would stop its healthy followers. The follower therefore refuses the snapshot instead. The
-//! leader has noticed the damage by then, and builds a new snapshot for its next attempt. It does
-//! not abort the transfer itself, because a read error would stop its own group.
+//! leader detects the damage while it sends the snapshot, and builds a new one for its next
+//! attempt. The leader does not abort the transfer itself, because a read error would stop its own
+//! group.
 
 use std::io;
 use std::pin::Pin;

@@ -152,7 +152,7 @@ pub struct GroupStatus {
     pub state: &'static str,
     /// The Raft term.
     pub term: u64,
-    /// The leader's node ID, if it is known and there is recent evidence of its quorum.
+    /// The leader's node ID, if it is known and there is recent evidence that it has a quorum.
     pub leader: Option<u64>,
     /// The index of the last entry in the log.
     pub last_log: Option<u64>,
@@ -244,8 +244,8 @@ impl NodeStatus {
         });
         let stats = host.store().stats();
         let runtime = tokio::runtime::Handle::try_current();
-        // Each stream has a task. Exclude them, because their number varies with the peer's past
-        // concurrency and the groups that it wrote to recently.
+        // Exclude the tasks that serve the streams of peers, one per stream. Their number depends
+        // on each peer's past concurrency and on the groups that the peer wrote to recently.
         let streams: usize = network.links.iter().map(|link| link.peer_streams).sum();
         Ok(Self {
             cluster: host.config().cluster.clone(),
@@ -258,7 +258,8 @@ impl NodeStatus {
             credentials: network.credentials,
             release: network.release,
             calls: network.calls,
-            // Each follower also has one heartbeat task, however many groups this node leads.
+            // Also exclude the heartbeat tasks. There is one per follower node, however many groups
+            // this node leads.
             tasks: runtime
                 .map_or(0, |runtime| runtime.metrics().num_alive_tasks())
                 .saturating_sub(streams + followers(host).len()),

@@ -89,8 +89,8 @@ pub(crate) enum Key<'a> {
 impl AuthorityArgs {
     /// Runs `command` with the CA and its locked record.
     ///
-    /// The certificates and revocations that the command has found are saved and reported even if
-    /// it fails, because the next command may not be given the same files.
+    /// Any certificates and revocations that the command imported from its input files are saved
+    /// and reported even if it fails, because the next command may not be given those files.
     pub(crate) fn run(
         &self,
         command: impl FnOnce(&mut OpenAuthority, &mut Report) -> Result<(), Failure>,
@@ -195,7 +195,7 @@ impl OpenAuthority {
         &self.revocations.record
     }
 
-    /// Saves the record, and adds the changes in it to the outcome of a command.
+    /// Saves the record, and describes what changed in it in the command's report or error.
     fn finish(
         mut self,
         result: Result<(), Failure>,
@@ -285,7 +285,7 @@ impl OpenAuthority {
             })
     }
 
-    /// Copies the revocations that the record lacks from this CA's CRLs in a file.
+    /// Adds the revocations in this CA's CRLs in `lists` to the record, if it lacks them.
     ///
     /// A record that was restored from a backup lacks the later revocations. A new CRL would omit
     /// them, and a renewal would certify a revoked key again.
@@ -315,8 +315,8 @@ impl OpenAuthority {
         }
     }
 
-    /// Imports the certificates and `crl.pem` in the CA's directory and in `folders`, as far as
-    /// those files can be read.
+    /// Imports the certificates and `crl.pem` in the CA's directory and in `folders`. Unreadable
+    /// files are skipped.
     pub(crate) fn import_from_folders(&mut self, folders: &[&Path], report: &mut Report) {
         let ca_folder = self.folder.clone();
         for folder in iter::once(&ca_folder.as_path()).chain(folders) {

@@ -1,7 +1,8 @@
 //! Reads the node certificates in the files and directories that a command is given.
 //!
-//! A CRL can only list serial numbers that the CA knows. After a restore, these files may be the
-//! only trace of a certificate, and a renewal is about to overwrite them.
+//! A CRL can only list serial numbers that the CA knows. After the CA's record is restored from a
+//! backup, these files may be the only trace of a certificate. They must therefore be read before a
+//! renewal overwrites them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,7 @@ impl Found {
                 continue;
             }
             let der = der.into();
-            // The certificate of a CA has no node identity.
+            // Skip certificates without a node identity, such as CA certificates.
             let Ok(certificate) = PeerCertificate::from_chain(slice::from_ref(&der)) else {
                 continue;
             };

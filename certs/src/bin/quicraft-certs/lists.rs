@@ -1,4 +1,5 @@
-//! Reads the CRLs in a file that a command may replace, so that no revocation is lost with it.
+//! Reads the CRLs in a file that a command may replace, so that replacing the file loses no
+//! revocation.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use crate::failure::Failure;
 use crate::folder::BUNDLE_ALL;
 use crate::pem::crls;
 
-/// The CRLs in one file, from the point of view of one CA.
+/// The CRLs in one file, divided by whether a given CA has signed them.
 pub(crate) struct Lists {
     pub(crate) path: PathBuf,
     /// The CRLs that the CA has signed.

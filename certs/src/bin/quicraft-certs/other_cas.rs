@@ -18,8 +18,9 @@ use crate::record::Record;
 pub(crate) struct OtherCas(BTreeMap<String, Located>);
 
 impl OtherCas {
-    /// Reads the records of the cluster's other CAs that are in the same directory as `own`, which
-    /// is stored at `own_path`. Saving a record is atomic, so reading needs no lock.
+    /// Reads the records of the cluster's other CAs from the directory that contains `own_path`,
+    /// which is the path of this CA's record `own`. Saving a record is atomic, so reading needs no
+    /// lock.
     pub(crate) fn next_to(own: &Record, own_path: &Path) -> Self {
         let mut others = Self::default();
         for path in files_in(folder_of(own_path), ".record.json").unwrap_or_default() {
@@ -39,7 +40,8 @@ impl OtherCas {
         others
     }
 
-    /// Adds a certificate. If it is known already, a revocation in either copy counts.
+    /// Adds a certificate. If it is already known, it counts as revoked if either the old or the
+    /// new entry is revoked.
     pub(crate) fn add(&mut self, mut certificate: Located) {
         let serial = certificate.entry.serial.clone();
         if let Some(known) = self.0.get(&serial) {

@@ -37,7 +37,8 @@ pub(crate) struct Record {
     /// The time of the latest revocation of each node that was revoked by its ID.
     #[serde(default)]
     pub(crate) revoked_nodes: BTreeMap<u64, u64>,
-    /// Whether the CA has signed something that this record did not know of.
+    /// Whether this record is known to have been incomplete: the CA has signed a certificate or a
+    /// CRL that was missing from it.
     #[serde(default)]
     pub(crate) lost_certificates: bool,
 }
@@ -57,7 +58,8 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Returns whether more than the serial number is known.
+    /// Returns whether the certificate's key is known. An entry that was imported from a CRL has
+    /// only a serial number.
     pub(crate) const fn has_key(&self) -> bool {
         !self.key_hash.is_empty()
     }
@@ -144,7 +146,8 @@ impl Record {
             );
             return Err(Failure::at("bad_record", path, what));
         }
-        // Versions up to 0.1.5 do not set the flag, but leave entries without a key.
+        // Versions up to 0.1.5 do not set `lost_certificates`, so infer it from entries without a
+        // key, which were imported from a CRL.
         if record.certificates.iter().any(|entry| !entry.has_key()) {
             record.lost_certificates = true;
         }

@@ -39,7 +39,8 @@ impl Report {
     }
 
     /// Sets the exit code to `code`. If the output cannot be written, the command exits with
-    /// `write_error_exit` instead, so that code must differ from every code that reports a result.
+    /// `write_error_exit` instead. `write_error_exit` must therefore differ from every code that
+    /// reports a result.
     pub(crate) const fn exit_with(&mut self, code: u8, write_error_exit: u8) {
         self.exit = code;
         self.write_error_exit = write_error_exit;
@@ -70,7 +71,7 @@ impl Report {
         self.fields.insert(name.to_owned(), value.into());
     }
 
-    /// Returns the text of a field, which is empty if the report has no such text.
+    /// Returns the value of a string field, or `""` if the field is missing or is not a string.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.fields.get(name).and_then(Value::as_str).unwrap_or("")
     }

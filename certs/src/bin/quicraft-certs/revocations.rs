@@ -1,7 +1,7 @@
 //! Decides which certificates are revoked, and explains what a command changed or cannot know.
 //!
-//! Revoking ends a key or a node, but a CRL lists serial numbers. Two rules connect them, whichever
-//! of the certificate and the revocation becomes known first:
+//! An operator revokes a key or a node, but a CRL lists serial numbers. Two rules determine which
+//! serial numbers to list. They also apply to a certificate that is recorded after the revocation:
 //!
 //! - If one certificate for a key is revoked, all certificates for that key are revoked.
 //! - If a node is revoked, all certificates that were issued to it until then are revoked.
@@ -20,7 +20,8 @@ use crate::record::{Entry, Record};
 pub(crate) struct Revocations {
     pub(crate) record: Record,
     now: u64,
-    /// The serial numbers that are exempt from the rule for keys. See [`possibly_in_use`].
+    /// The serial numbers of the certificates that are not revoked automatically, although another
+    /// certificate for the same key is revoked. See [`possibly_in_use`].
     spared: BTreeSet<String>,
     /// The serial numbers that this command has revoked because of an earlier revocation.
     implied: BTreeSet<String>,
@@ -74,7 +75,8 @@ impl Revocations {
                 .iter_mut()
                 .find(|known| known.serial == entry.serial);
             if let Some(known) = recorded {
-                // A CRL may have supplied only the serial number.
+                // Replace the entry but keep its revocation time. If the entry was imported from a
+                // CRL, it has only the serial number.
                 entry.revoked = known.revoked;
                 *known = certificate.entry;
                 continue;
@@ -143,8 +145,8 @@ impl Revocations {
         }
     }
 
-    /// Describes what this command has changed in the record without being asked to. `wrote_crl`
-    /// is whether the command has written a CRL since.
+    /// Describes what this command has changed in the record without being asked to. `wrote_crl` is
+    /// whether the command has written a CRL that includes those changes.
     pub(crate) fn changes(&self, wrote_crl: bool) -> Vec<String> {
         let mut changes = Vec::new();
         let advice = if wrote_crl {
@@ -221,8 +223,9 @@ fn revoked_keys(entries: &[Entry]) -> BTreeSet<String> {
 /// not received another key since.
 ///
 /// Only versions up to 0.1.5 leave such certificates in a record, because they revoke one serial
-/// number at a time. Operators have used that to retire a certificate after its renewal. Revoking
-/// the renewed certificates as well would let the first daily `refresh` stop a healthy cluster.
+/// number at a time. Operators have used that to retire an old certificate after renewing it with
+/// the same key. The renewed certificates are spared, because otherwise the first daily `refresh`
+/// would revoke them and stop a healthy cluster.
 fn possibly_in_use(entries: &[Entry], now: u64) -> BTreeSet<String> {
     let keys = revoked_keys(entries);
     let mut nodes_with_new_key = BTreeSet::new();

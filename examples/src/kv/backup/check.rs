@@ -14,7 +14,7 @@ pub(super) fn snapshots() -> impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result
     let damage = DamageFlag::default();
     let mut check = None;
     move |progress, chunk| {
-        // An export has no snapshot of a group whose log is complete.
+        // The length can be 0, because an export has no snapshot of a group whose log is complete.
         let length = progress.group.snapshot_bytes;
         if progress.bytes == 0 {
             check = if length > 0 {

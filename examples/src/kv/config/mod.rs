@@ -56,9 +56,9 @@ pub struct CertificateFiles {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftTimes {
-    /// Whether timeouts follow the measured round-trip times. This is the default, unless one of the
-    /// next three settings is given. With adaptive timing, those settings apply only towards nodes
-    /// that use fixed timing.
+    /// Whether timeouts follow the measured round-trip times. This is the default, unless one of
+    /// the next three settings is given. With adaptive timing, those settings apply only to
+    /// communication with peers that use fixed timing.
     pub adaptive: bool,
     /// With adaptive timing, the shortest silence after which a peer counts as failed. Defaults to
     /// 450 ms.
@@ -404,9 +404,9 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         30..=600_000,
     )?;
 
-    // With fixed timing, the unset values keep the slower defaults that existing configuration
-    // files were written for. Otherwise they have the values that version 0.1.1 uses, so that
-    // its nodes get the heartbeats that they expect.
+    // With fixed timing, unset values get the slower defaults that existing configuration files
+    // were written for. With adaptive timing, they get the defaults of version 0.1.1, so that peers
+    // on that version receive heartbeats as often as they expect.
     let mut defaults = datacenter();
     if !adaptive {
         defaults.heartbeat_interval = 200;

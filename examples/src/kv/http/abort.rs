@@ -11,7 +11,8 @@ use quicraft_manager::{ChangeObserver, ChangePoint, ChangeStep, GroupName, Inval
 /// notifying peers.
 ///
 /// The text form is `before,promote,kv/3` for a per-group step, or `after,note-member` for a step
-/// that runs once per change. A per-group step without a group matches the first group to reach it.
+/// that runs once per change. If the group is omitted for a per-group step, the process aborts when
+/// the first group reaches that step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AbortAt {
     /// Whether to abort after the step rather than before it.

@@ -1,8 +1,8 @@
 //! Limits the number of client connections, and closes the connections that are idle.
 //!
 //! Without a limit, clients could use all of the process's file descriptors, and the store would
-//! fail. At the limit, the longest-idle connection makes room for a new one, so that forgotten
-//! connections cannot lock out other clients or the health probes.
+//! fail. At the limit, the longest-idle connection is closed to make room for a new one, so that
+//! forgotten connections cannot lock out other clients or the health probes.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -116,7 +116,8 @@ impl Listener for ClientListener {
                     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE);
                     // These options fail only on a closed connection, which the first read detects.
                     drop(SockRef::from(&stream).set_tcp_keepalive(&keepalive));
-                    // Otherwise a response written in two parts would wait 40 ms for a delayed ACK.
+                    // Disable Nagle's algorithm, or a response written in two parts would wait
+                    // 40 ms for a delayed ACK.
                     drop(stream.set_nodelay(true));
                     let stream = BatchingStream {
                         stream,
@@ -164,7 +165,8 @@ impl BatchingStream {
         Poll::Pending
     }
 
-    /// Runs `write` after other tasks have had their turn, and records its progress.
+    /// Runs `write` after other tasks have had their turn, and marks the connection as active when
+    /// the write completes.
     fn poll_written(
         &mut self,
         cx: &mut Context<'_>,

@@ -68,7 +68,7 @@ use super::types::Command;
 /// which lets clients switch to another node before their connections close.
 const STOP_NOTICE: Duration = Duration::from_millis(500);
 
-/// The number of steps in which [`STOP_NOTICE`] passes.
+/// The number of separate sleeps into which [`STOP_NOTICE`] is divided.
 const STOP_NOTICE_STEPS: u32 = 10;
 
 /// How long a stopping server waits for in-flight requests.
@@ -124,8 +124,9 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         .fallback(no_such_path)
         .layer(pages)
         .layer(middleware::from_fn(keep_open))
-        // Add the hot route after the layers, because each layer clones and boxes every request.
-        // `Turn` checks the origin and keeps the connection open instead.
+        // Add the hot route after the layers, because each layer clones and boxes every request. On
+        // this route, `Turn` does the work of the layers: it checks the origin and keeps the
+        // connection open.
         .route("/kv/{key}", keys)
         .with_state(front)
 }
@@ -208,8 +209,9 @@ pub async fn serve_with_limits(
 
 /// Waits for [`STOP_NOTICE`], while the router refuses requests with `Connection: close`.
 ///
-/// No client is told anything while the process or its machine is paused. The wait is therefore
-/// divided into steps, and a pause of any length uses up only one of them.
+/// Clients get no responses while the process or its machine is paused, so a pause must not use up
+/// the notice period. The wait is therefore divided into several sleeps, and a pause of any length
+/// uses up only one of them.
 async fn give_notice() {
     for _ in 0..STOP_NOTICE_STEPS {
         tokio::time::sleep(STOP_NOTICE / STOP_NOTICE_STEPS).await;
@@ -239,7 +241,8 @@ fn locate(
         );
         return Err(bad(error));
     }
-    // Guessing the number of groups could store the key where other nodes would not find it.
+    // Refuse the request until the number of groups is known. With a guessed number, the key could
+    // be stored where other nodes would not find it.
     let Some(group) = front.host.group_of(key.as_bytes()) else {
         let error = "this node does not know the cluster yet";
         return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error));
@@ -338,7 +341,8 @@ async fn write(
         let value = value_of(request, deadline)
             .await
             .map_err(|refusal| refusal.of(group))?;
-        // This comes after reading the value, so that the client can keep its connection.
+        // Check the disk space only after reading the request body, so that a refused client can
+        // keep its connection.
         if let Err(error) = front.host.check_space(group) {
             return Err(
                 Refusal::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()).of(group),

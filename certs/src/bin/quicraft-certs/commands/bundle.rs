@@ -198,7 +198,7 @@ impl Bundle {
             return Ok(lists);
         }
 
-        // The old and the renewed certificate of one CA share a CRL.
+        // One CRL can cover two members, namely the old and the renewed certificate of one CA.
         let without_crl = members.iter().find(|member| !member.has_crl_in(&lists));
         if let Some(Member { facts, path, .. }) = without_crl {
             return Err(Failure::new(
@@ -215,8 +215,8 @@ impl Bundle {
     }
 }
 
-/// Fails if the file at `path` revokes a certificate that nodes would accept again with `lists`.
-/// The revocations of a CA that is left out of the bundle are no longer needed.
+/// Fails if replacing the CRL file at `path` with `lists` would make nodes accept a revoked
+/// certificate again. The revocations of a CA that is left out of the bundle are no longer needed.
 fn expect_revocations_kept(
     path: &Path,
     members: &[Member<'_>],

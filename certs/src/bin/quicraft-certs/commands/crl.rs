@@ -85,7 +85,7 @@ impl ListArgs {
             }
             open.import_revocations(former, report);
         }
-        // With no other directories, this imports only from the CA's own.
+        // Import from the CA's own directory, which `import_from_folders` always includes.
         open.import_from_folders(&[], report);
         for path in &self.import {
             import(path, open, report)?;
@@ -156,8 +156,8 @@ impl ListArgs {
     }
 }
 
-/// Imports the certificates and revocations in a file or a node's directory. Fails if the CA has
-/// signed nothing in it.
+/// Imports the certificates and revocations in a file or a node's directory. Fails if `path`
+/// contains no node certificate or CRL that this CA has signed.
 fn import(path: &Path, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
     let found = Found::at(path, &open.authority);
     let has_certificate = !found.own.is_empty();

@@ -282,7 +282,8 @@ impl<'a> Inspection<'a> {
     }
 
     /// Warns, and returns `true`, if a node that is given only the directory could not tell which
-    /// certificate is its own. That is not an error, because a program can also name its files.
+    /// certificate is its own. That is not an error, because an application can also specify the
+    /// path of each file.
     fn check_choice(&self, findings: &mut Findings) -> bool {
         match CredentialFiles::in_directory(&self.doctor.folder) {
             Err(CredentialError::NotOneCertificate { directory, found }) if found.len() > 1 => {
@@ -513,7 +514,7 @@ impl<'a> Inspection<'a> {
         )
     }
 
-    /// Returns the path of a node's certificate, in either layout.
+    /// Returns the path of a node's certificate: `node-N.crt`, or `tls.crt` if only that exists.
     fn certificate(&self, node: NodeId) -> PathBuf {
         let folder = &self.doctor.folder;
         let usual = certificate_file(folder, node);

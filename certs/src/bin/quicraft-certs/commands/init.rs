@@ -167,14 +167,15 @@ fn parse<T: Args>(options: &[&OsString]) -> Result<T, Failure> {
 /// The directories that this process has created, in order.
 #[derive(Default)]
 struct Created {
-    /// `--out` and its ancestors. Another process may put files there too.
+    /// `--out` and its ancestors. They are removed only if empty, because another process may put
+    /// files there too.
     parents: Vec<PathBuf>,
     own: Vec<PathBuf>,
 }
 
 impl Created {
-    /// Creates the directories of `layout` in `parent`, and fails if one of them exists. Of two
-    /// concurrent commands, only one can create the first directory.
+    /// Creates the directories of `layout` in `parent`, and fails if one of them exists. If two
+    /// `init` commands run concurrently, one of them therefore fails at the first directory.
     fn create(&mut self, parent: &Path, layout: &Layout) -> Result<(), Failure> {
         let failed = |path: &Path, error: io::Error| {
             let what = format!("cannot be created: {error}; use a different --out");
@@ -199,7 +200,8 @@ impl Created {
             })?;
             self.own.push(path.clone());
         }
-        // The steps sync their files, but not the names of directories that already exist.
+        // Sync the entries of the new directories here. The commands that fill them sync their own
+        // files, but not the entry of a directory that already exists.
         if cfg!(unix) {
             for path in self.parents.iter().chain([&layout.safe]) {
                 File::open(folder_of(path))

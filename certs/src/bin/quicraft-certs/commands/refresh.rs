@@ -45,7 +45,8 @@ impl Refresh {
 
     fn refresh_all(&self, open: &mut OpenAuthority, report: &mut Report) -> Result<(), Failure> {
         let target = self.list.expect_target(open, report)?;
-        // Read every directory before writing to any, so that all get each other's revocations.
+        // Read every directory before writing to any, so that the new CRL includes the revocations
+        // from all of them.
         let crl_files: Vec<_> = self
             .directories
             .iter()
@@ -87,7 +88,8 @@ fn import(
 ) -> Result<PathBuf, Failure> {
     open.import_certificates(Found::at(directory, &open.authority));
     let mut path = directory.join(CRL_FILE);
-    // Replacing a link would cut the node off from later revocations in the link's target.
+    // Replace the target of a symlink, not the symlink itself. Otherwise the node would miss
+    // revocations that are later written to the target.
     if path.is_symlink() {
         path = fs::canonicalize(&path)
             .map_err(|error| Failure::at("read", &path, format!("is a broken link: {error}")))?;

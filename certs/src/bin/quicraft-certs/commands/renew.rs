@@ -49,8 +49,8 @@ impl Renew {
 }
 
 impl Renewal {
-    /// Creates the options that replace `cert` with a certificate for the same key, which lasts
-    /// `days` days or else as long as the old certificate.
+    /// Creates the options for replacing `cert` with a certificate for the same key. The new
+    /// certificate is valid for `days` days, or has the old lifetime if `days` is `None`.
     pub(crate) fn in_place(cert: PathBuf, days: Option<u64>) -> Self {
         Self {
             cert,

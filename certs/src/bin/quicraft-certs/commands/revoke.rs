@@ -150,7 +150,7 @@ fn revoke_serial(
     })
 }
 
-/// Reports the revoked certificates, and what their nodes have left.
+/// Reports the revoked certificates, and which valid certificates their nodes still have.
 fn describe(revoked: &Revoked, open: &OpenAuthority, report: &mut Report) {
     let now = open.authority.now().as_secs();
     let mut expired = 0_usize;
@@ -227,8 +227,9 @@ fn valid_at_other_cas(revoked: &Revoked, node: Option<u64>, open: &OpenAuthority
         .collect()
 }
 
-/// Reports which certificates the revocation may have missed. A restore leaves no trace in the CA's
-/// own files, so the command can never rule one out.
+/// Reports that the revocation may have missed certificates that are not in the record. This is
+/// always reported, because the CA's own files do not show whether they were restored from a
+/// backup.
 fn describe_limits(open: &OpenAuthority, report: &mut Report) {
     if open.record().lost_certificates {
         report.warn(
