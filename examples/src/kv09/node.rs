@@ -108,8 +108,8 @@ impl Runs for Node {
             host.stopping.store(true, Ordering::Release);
         };
         let served = http::serve(self.http, router, refuse).await;
-        // Stop serving first, so that no peer gets a response from a Raft instance that is shutting
-        // down.
+        // Unregister the groups first, so that no peer gets a response from a Raft instance that is
+        // shutting down.
         drop(self.serving);
         for group in &self.host.groups {
             group.raft.shutdown().await?;

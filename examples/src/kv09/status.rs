@@ -19,7 +19,8 @@ pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
     NodeStatus {
         cluster: host.config.cluster.clone(),
         node: host.config.node,
-        // Without the manager there is no health report, so only the known leaders count.
+        // Without the manager there is no health report, so the node counts as ready if it knows
+        // the leader of every group.
         ready: groups.iter().all(|group| group.leader.is_some()),
         reasons: Vec::new(),
         groups,

@@ -56,8 +56,8 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             blocking(move || build_file(&store, &group))
         };
         let (header, file) = with_descriptors(attempt).await.map_err(fatal)?;
-        // The log is purged next. Make its entries durable in the database, so that recovery from a
-        // crash does not have to reinstall the snapshot.
+        // The log is purged next. Sync the applied entries to the database first, so that recovery
+        // from a crash does not have to reinstall the snapshot.
         self.store.sync(&self.group).await.map_err(fatal)?;
         Ok(Snapshot {
             meta: header.meta(),

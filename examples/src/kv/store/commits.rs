@@ -161,7 +161,8 @@ impl Commits {
             refuse(flushes, &error);
             return Err(error);
         }
-        // Without a waiting flush, this write is due to a full buffer, and is always synced.
+        // If no flush is waiting, a full buffer triggered this write. Such writes are always
+        // synced.
         let must_sync =
             flushes.is_empty() || flushes.iter().any(|queued| queued.operation.is_durable());
         let durability = if must_sync {

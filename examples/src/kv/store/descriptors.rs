@@ -1,7 +1,7 @@
 //! Retries snapshot operations while the process is out of file descriptors.
 //!
-//! openraft stops a group that fails to build or open its snapshot. Delaying the snapshot is
-//! harmless by comparison.
+//! openraft stops a group that fails to build or open its snapshot. It is therefore better to delay
+//! the snapshot until a file descriptor is available.
 
 use std::future::Future;
 use std::time::Duration;

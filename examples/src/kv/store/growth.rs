@@ -26,8 +26,8 @@ use crate::kv::lock::lock;
 /// the value.
 pub(super) const ROW_BYTES: u64 = 8;
 
-/// When disk space is short, a snapshot is built if it releases the size of the last snapshot and
-/// the log divided by this value.
+/// When disk space is short, a snapshot is built early if it releases at least
+/// `1 / RELEASED_DIVISOR` of the space that the last snapshot and the log occupy.
 const RELEASED_DIVISOR: u64 = 16;
 
 /// Counts the entries and bytes that a group has applied since its last snapshot.
@@ -92,8 +92,8 @@ impl Growth {
         self.notify_if_due(&mut counted);
     }
 
-    /// Records the sizes in bytes of the `snapshot` and of the applied entries in the `log` that
-    /// the group has when it opens.
+    /// Records what the group has on disk when it opens. `snapshot` is the size of its snapshot,
+    /// and `log` is the size of the entries applied after that snapshot, both in bytes.
     pub(super) fn opened(&self, snapshot: u64, log: u64) {
         let mut counted = lock(&self.counted);
         counted.bytes = log;
@@ -113,7 +113,8 @@ impl Growth {
     }
 
     /// Returns whether a snapshot of `bytes` bytes should be built although disk space is short.
-    /// That is the case if it is due after `entries` entries, or if it would release space.
+    /// That is the case if the snapshot is due anyway, with `entries` as the threshold for the
+    /// number of entries, or if it would release enough space.
     pub(super) fn is_worthwhile(&self, entries: u64, bytes: u64) -> bool {
         let counted = lock(&self.counted);
         let released_min = RELEASED_BYTES_MIN.max(counted.held / RELEASED_DIVISOR);

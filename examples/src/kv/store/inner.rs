@@ -153,7 +153,7 @@ impl Inner {
     }
 
     /// Returns whether applied rows may stay in memory until the writer thread stores them later.
-    /// They may not if the logs are in the database, or if the store has failed or was closed.
+    /// Returns `false` if the logs are in the database, or if the store has failed or was closed.
     pub(super) fn buffers_applied_rows(&self) -> bool {
         self.logs.is_some() && !self.sender.is_closed() && !self.failure.has_happened()
     }
@@ -272,7 +272,8 @@ impl Inner {
         self.write_applied(group, durable).await
     }
 
-    /// Has the writer thread store the applied entries, and sync them if `durable` is `true`.
+    /// Asks the writer thread to store the applied entries, and to sync them if `durable` is
+    /// `true`.
     ///
     /// Returns immediately if the Raft logs are stored in the database, because applied entries are
     /// then always committed right away.

@@ -42,8 +42,8 @@ pub const APPLY_BYTES: usize = 1024 * 1024;
 /// at a time. See also [`APPLY_BYTES`].
 pub const APPLY_ENTRIES: usize = 512;
 
-/// The maximum size in bytes of the entries that a group applies on its own task. Copying and
-/// hashing more than that would keep other tasks waiting, so it is left to the writer thread.
+/// The maximum size in bytes of the entries that a group applies on its own task. The writer thread
+/// applies larger batches, because copying and hashing them would keep other tasks waiting.
 pub const APPLY_INLINE_BYTES: usize = 64 * 1024;
 
 /// The maximum size of each group's cache of durable log entries, in bytes. At the limit, the
@@ -81,15 +81,15 @@ pub const RELEASED_BYTES_MIN: u64 = 64 * 1024;
 pub const COMPACTION_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// The database file is compacted at startup if it is this many times as large as all snapshots and
-/// log entries together. A full database can reach half of this ratio, because redb rounds up the
-/// size of its pages and doubles its file.
+/// log entries together. Even a database without obsolete data can reach half of this ratio,
+/// because redb rounds up the size of its pages and grows its file by doubling it.
 pub const COMPACTION_RATIO: u64 = 8;
 
 /// How often a group checks whether it can build a snapshot, while disk space is short.
 pub const SPACE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The minimum pause between two measurements of a group's data, as a multiple of the time that the
-/// first one took. This keeps the measurements of large groups from occupying the disk.
+/// The minimum pause after measuring the size of a group's data, as a multiple of the time that the
+/// measurement took. This keeps the measurements of large groups from occupying the disk.
 pub const MEASURE_PAUSE_FACTOR: u32 = 4;
 
 /// The number of obsolete rows that one commit deletes. Rows become obsolete when a log is purged
@@ -122,7 +122,7 @@ pub const MEMTABLE_GROWTH: usize = 4;
 pub const PART_BYTES: usize = CACHE_BYTES / 4;
 
 /// The approximate size of the modified database pages, in bytes, after which a background write is
-/// synced. The sync waits for the end of the current group's rows.
+/// synced. The sync is delayed until all rows of the current group have been written.
 ///
 /// redb can reuse the old version of a page only after a sync. Rows are scattered over the whole
 /// database, so a write with only one sync would need room for two copies of it.

@@ -104,8 +104,8 @@ impl GroupMachine {
             !is_awaited || answers.len() == piece.responders.len(),
             "each entry must have a response"
         );
-        // A starting node reads the cluster state before it replays the log, so the stored state
-        // must always be current.
+        // Sync changes to the cluster state immediately, because a starting node reads the stored
+        // cluster state before it replays the log.
         if piece.changes_cluster {
             piece.changes_cluster = false;
             self.store.sync(&self.group).await?;

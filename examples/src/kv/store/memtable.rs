@@ -26,8 +26,8 @@ const PAGE_BYTES: usize = 4096;
 /// allocation for each key and value would slow down the writer thread.
 const BLOCK_BYTES: usize = 64 * 1024;
 
-/// The size in bytes above which a key or value gets its own allocation, since it would leave much
-/// of each block unused.
+/// The size in bytes above which a key or value gets its own allocation, because large items would
+/// leave much of each shared block unused.
 const SHARED_BYTES_MAX: usize = BLOCK_BYTES / 16;
 
 /// Rows by key. A value of `None` marks a deletion.
@@ -57,8 +57,8 @@ impl Frozen {
         rows
     }
 
-    /// Sorts the rows by key and splits them into one or more stages, between groups. A stage ends
-    /// once it modifies about `bytes` of database pages.
+    /// Sorts the rows by key and splits them into one or more stages. A stage ends at the first
+    /// boundary between two groups after it has modified about `bytes` of database pages.
     pub(super) fn stages(&self, bytes: usize) -> Vec<Stage<'_>> {
         let mut stages = Vec::new();
         let mut rows: Vec<Row<'_>> = Vec::new();
@@ -203,9 +203,10 @@ impl MemTables {
         }
     }
 
-    /// Keeps the tables from being frozen or discarded, so that another thread than the writer can
-    /// apply entries. A frozen table then never has a group's rows without its applied index, and a
-    /// row that was found in memory stays there.
+    /// Prevents the tables from being frozen or discarded while the returned guard is held, so that
+    /// a thread other than the writer can apply entries. The guard ensures that a group's new rows
+    /// are never frozen without the matching applied index, and that a row that was found in memory
+    /// stays in memory.
     pub(super) fn pin(&self) -> RwLockReadGuard<'_, ()> {
         self.pinned.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -253,8 +254,8 @@ impl MemTables {
         lock(&self.tables).is_full(self.limit)
     }
 
-    /// Returns an estimate of the disk space that the buffered rows will need, in bytes. redb rounds
-    /// the size of a page up to a power of two, which can double it.
+    /// Returns an estimate of the disk space that the buffered rows will need, in bytes. redb
+    /// rounds the size of a page up to a power of two, which can double the space needed.
     pub(super) fn disk_bytes(&self) -> u64 {
         let tables = lock(&self.tables);
         2 * (tables.bytes as u64 + tables.frozen_bytes as u64)

@@ -178,8 +178,9 @@ impl Store {
         backend: impl StorageBackend,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
-        // The log store is created before the database, and the database before any group's log.
-        // Each of the two therefore shows whether the other has been deleted.
+        // The log store is created before the database, and the database before any group's log. If
+        // the database exists, the log store must therefore exist too. If any group has a log, the
+        // database must not be empty.
         let logs = match folder.layout() {
             Layout::LogsInDatabase => None,
             Layout::LogsInFiles => Some(open_logs(&folder, folder.has_database())?),
@@ -383,7 +384,7 @@ impl Store {
         }
     }
 
-    /// Returns the watch of the disk that holds the data directory.
+    /// Returns the `DiskWatch` that monitors the disk on which the data directory is stored.
     pub fn disk(&self) -> &DiskWatch {
         &self.inner.disk
     }

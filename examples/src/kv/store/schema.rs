@@ -41,8 +41,9 @@ pub struct AppliedState {
     pub digest: [u8; 32],
 }
 
-/// The metadata of a state machine, except for its membership. It is written in the same
-/// transaction as the applied rows, so the metadata and the rows are always consistent.
+/// The metadata of a state machine, except for its membership. It is committed together with the
+/// applied rows, or with the last of them if they span several transactions. The stored applied
+/// index is therefore never ahead of the stored rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MachineState {
     pub(super) applied: Option<LogId>,

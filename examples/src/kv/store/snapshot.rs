@@ -92,7 +92,8 @@ pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
             remove(&new.path);
             return;
         }
-        // A snapshot of the same entry has already overwritten the old file.
+        // Keep the file if the paths are equal. Both snapshots then end at the same entry, and the
+        // new file has already replaced the old file.
         if old.path != new.path {
             remove(&old.path);
         }

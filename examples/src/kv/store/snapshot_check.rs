@@ -42,7 +42,7 @@ pub(crate) struct SnapshotCheck {
 impl SnapshotCheck {
     /// Starts to check a file of `length` bytes.
     pub(crate) fn new(length: u64, damage: DamageFlag) -> Self {
-        // An empty file is never read.
+        // Flag an empty file as damaged now, because no read will call `update` for it.
         if length == 0 {
             damage.set();
         }

@@ -38,8 +38,9 @@ impl Store {
     /// Waits until `group` should build a snapshot and the disk has room for it. Hold the returned
     /// claim until the snapshot is built. Only one task may wait for each group.
     ///
-    /// A snapshot is due as [`Growth::snapshot_due`](super::Growth::snapshot_due) describes for
-    /// `entries`. While the disk is low on space, it is also due if it would release some space.
+    /// [`Growth::snapshot_due`](super::Growth::snapshot_due) describes `entries` and when a
+    /// snapshot is due. While the disk is low on space, a snapshot is also due if it would release
+    /// some space.
     ///
     /// # Errors
     ///
@@ -70,7 +71,8 @@ impl Store {
             let began = Instant::now();
             let uncovered = group.uncovered();
             if uncovered.is_empty() {
-                // The latest snapshot already reflects every delete.
+                // Reset the count of deleted bytes, because the latest snapshot already reflects
+                // every delete.
                 group.growth.snapshot_begins();
                 sleep(SPACE_PAUSE).await;
                 continue;
@@ -80,7 +82,8 @@ impl Store {
             {
                 return Ok(claim);
             }
-            // The estimate includes overwritten values, so the real size may be much smaller.
+            // Measure the real size of the data. It may be much smaller than `data_bytes_max`,
+            // which includes overwritten values.
             let bytes = match measured {
                 Some(last) if last.applied_end == uncovered.end => last.bytes,
                 _ => self.data_bytes(group).await?,
@@ -151,8 +154,8 @@ pub(super) fn memtables_on(disk: &DiskWatch, limit: usize) -> Arc<MemTables> {
 /// Shrinks the database file at `path` if most of it is unused. redb can do that only while nothing
 /// else uses the database.
 ///
-/// The `snapshots` and the `logs` together hold all data, so they give a bound on its size without
-/// reading the database.
+/// The `snapshots` and the `logs` together hold all data, so their total size is an upper bound on
+/// the size of the data, and the database does not have to be read.
 pub(super) fn compact<'a>(
     db: &mut Database,
     path: &Path,
@@ -188,8 +191,9 @@ impl Group {
         covered.next_index()..self.state().applied.next_index()
     }
 
-    /// Counts the snapshot and the applied entries that are on disk when the group opens. `log` is
-    /// `None` if the log is in the database, whose size is then used instead.
+    /// Records in `growth` the sizes of the snapshot and the applied entries that are on disk when
+    /// the group opens. `log` is `None` if the log is in the database. The size of the database
+    /// file is then recorded instead.
     pub(super) fn count_stored(&self, store: &Inner, log: Option<&dyn LogSizes>) {
         match log {
             Some(log) => {

@@ -125,7 +125,8 @@ impl<B: StorageBackend> StorageBackend for Verified<B> {
         self.backend.read(offset, out)?;
         for (page, sum) in pages(offset, out).filter(|&(_, sum)| sum != UNKNOWN) {
             let is_intact = self.with_sum(page, |known| {
-                // The first read of a page is part of redb's own check when the database opens.
+                // Trust the first read of a page, because it is part of redb's own integrity check
+                // when the database opens.
                 if *known == UNKNOWN {
                     *known = sum;
                 }

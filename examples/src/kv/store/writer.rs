@@ -54,7 +54,8 @@ impl Writer {
     /// Processes operations until the writer is stopped, all senders are dropped, a commit fails or
     /// a panic occurs.
     pub(super) fn run(mut self) {
-        // After a panic, only the writer's queue is used.
+        // `AssertUnwindSafe` is justified, because after a panic the writer only records the
+        // failure and refuses the operations in its queue.
         let ended = catch_unwind(AssertUnwindSafe(|| self.work()));
         if let Err(error) = ended.unwrap_or(Err(StoreError::Panicked)) {
             self.commits.failure.note(&error);
@@ -74,7 +75,8 @@ impl Writer {
             }
             let stop = batch.stop;
             if stop {
-                // `Store::close` waits for this thread, so it must exit even if this batch fails.
+                // Close the queue now, so that this thread exits even if this batch fails.
+                // `Store::close` waits for the thread.
                 self.receiver.close();
             }
             self.commit_all(batch)?;
@@ -108,7 +110,8 @@ impl Writer {
     /// Executes a batch of queued operations. Its `Apply` operations run first, and then all its
     /// other operations are committed to the database.
     fn commit_all(&mut self, batch: Batch) -> Result<(), StoreError> {
-        // The applied index must not become durable before its entries, which may be in `rest`.
+        // Allow a sync only if `rest` is empty. `rest` may append the entries that are being
+        // applied, and the applied index must not become durable before those entries.
         let may_sync = batch.rest.is_empty();
         if let Err(error) = self.apply(batch.applies, may_sync) {
             refuse(batch.rest, &error);

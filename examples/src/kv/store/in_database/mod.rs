@@ -88,7 +88,8 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
             encoded.push((entry.log_id.index, bytes));
         }
         let slot = self.reserve(total).await?;
-        // Nothing below awaits, so every readable entry is also queued.
+        // Nothing below awaits, so the call cannot be cancelled between making the entries readable
+        // and queuing them for the writer.
         let mark = self.group.tail.push(held);
         let flushed = Flushed::new(callback);
         slot.send(
@@ -104,9 +105,9 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |last| last.index + 1);
-        // Wait for the commit. openraft may install a snapshot next, and that file becomes durable
-        // independently of this queue. If the entries that it replaces survived a crash, the node
-        // could not use the snapshot on restart.
+        // Wait for the commit. openraft may install a snapshot next, and the snapshot file becomes
+        // durable independently of the writer's queue. If the truncated entries survived a crash,
+        // the node could not use the snapshot on restart.
         self.store
             .call(&self.group, NO_PAYLOAD, |done| {
                 self.group.tail.truncate(last_log_id);
