@@ -161,7 +161,8 @@ pub enum CredentialError {
         /// The path of the CRL file.
         file: String,
     },
-    /// A CRL lacks a revocation of the CRL in use, and is not its successor.
+    /// The loaded CRL is not newer than the CRL in use, and omits a certificate that the CRL in use
+    /// revokes.
     #[error(
         "{file} is outdated and lacks revocations that are in force; install the current CRL, or \
          revoke the certificates again ({count} in all, the first with the serial number {first})"

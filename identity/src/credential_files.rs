@@ -44,8 +44,8 @@ pub struct CredentialFiles {
     ///
     /// This has no effect on platforms without Unix permissions.
     pub allow_insecure_key_permissions: bool,
-    /// Whether `crl.pem` next to the CA bundle is used once it exists, if `crl` is `None`. Defaults
-    /// to `false`.
+    /// Whether to use the file `crl.pem` next to the CA bundle as soon as that file exists. This
+    /// only applies if `crl` is `None`. Defaults to `false`.
     pub watches_for_crl: bool,
 }
 
@@ -106,7 +106,8 @@ impl CredentialFiles {
         }
     }
 
-    /// Returns these paths, with `crl` set if the file that they watch for exists now.
+    /// Returns a copy of these paths. If `crl` is `None` and the watched `crl.pem` exists now, the
+    /// copy has `crl` set to that file.
     pub(crate) fn resolved(&self) -> Self {
         let mut resolved = self.clone();
         if resolved.crl.is_none() {
@@ -165,8 +166,8 @@ fn is_node_certificate(name: &str) -> bool {
         .is_some_and(|id| id.parse::<u64>().is_ok())
 }
 
-/// Returns whether nothing exists at `path`. A dangling link or an I/O error does not count,
-/// because it must fail the load, and not switch revocations off.
+/// Returns whether nothing exists at `path`. Returns `false` for a dangling symlink or any other
+/// I/O error, so that loading fails instead of silently disabling revocation checks.
 fn is_absent(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }

@@ -133,17 +133,16 @@ impl Credentials {
         Self::build(&pem, settings, files)
     }
 
-    /// Loads the credentials that are to replace these, and checks that no revocation is lost by
-    /// mistake.
+    /// Loads new credentials to replace `self`, and checks that no revocation is lost by mistake.
     ///
-    /// A CRL with a higher number may omit a revocation, because many CAs stop listing a
+    /// A CRL with a higher CRL number may omit a revocation, because many CAs stop listing a
     /// certificate once it has expired.
     ///
     /// # Errors
     ///
     /// Returns the errors of [`Credentials::load`]. Also returns [`CredentialError::CrlRemoved`] if
     /// the CRL file that `files` watches for is gone, and [`CredentialError::CrlOutdated`] if a CRL
-    /// that is not newer than the current CRL lacks one of its revocations.
+    /// that is not newer than the current CRL omits a certificate that the current CRL revokes.
     pub fn reload(
         &self,
         files: &CredentialFiles,

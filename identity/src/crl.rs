@@ -22,7 +22,7 @@ pub(crate) struct RevocationList {
     pub(crate) issuer_text: String,
     pub(crate) this_update: UnixTime,
     pub(crate) next_update: UnixTime,
-    /// The CRL number, unless it is absent or does not fit.
+    /// The CRL number, or `None` if the CRL has no number or the number does not fit in a `u64`.
     pub(crate) number: Option<u64>,
     pub(crate) revoked: BTreeSet<Serial>,
     pub(crate) summary: CrlSummary,
@@ -88,9 +88,9 @@ impl RevocationList {
             && self.list.issuing_distribution_point() == older.list.issuing_distribution_point()
     }
 
-    /// Returns whether this CRL is a successor of `other`. If both have a CRL number, the numbers
-    /// decide and the dates do not, because a CA that was restored from a backup repeats its numbers
-    /// with later dates.
+    /// Returns whether this CRL is newer than `other`. If both have a CRL number, only the numbers
+    /// are compared, because a CA that was restored from a backup reissues old numbers with later
+    /// dates. Otherwise, the issue dates are compared.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
         match (self.number, other.number) {
             (Some(own_number), Some(other_number)) => own_number > other_number,
@@ -125,7 +125,7 @@ impl RevocationList {
     }
 }
 
-/// The facts by which the CRLs of different nodes can be compared.
+/// A summary of a CRL, used to compare the CRLs of different nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlSummary {

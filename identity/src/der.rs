@@ -35,7 +35,8 @@ pub enum InvalidDer {
     TrailingBytes,
 }
 
-/// `quicraft-certs` 0.1.5 may be built with this version, and needs this conversion.
+/// This conversion exists for `quicraft-certs` 0.1.5, which may be built against this version of
+/// `quicraft-identity`.
 impl From<InvalidDer> for String {
     fn from(error: InvalidDer) -> Self {
         error.to_string()

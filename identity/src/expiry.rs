@@ -7,7 +7,7 @@ use webpki::EndEntityCert;
 use crate::Credentials;
 use crate::der::Period;
 
-/// The longest time before an expiry for which a warning is due: 90 days.
+/// The maximum length of the warning period before an expiry: 90 days.
 pub const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// A part of a node's credentials that has a validity period.
@@ -33,7 +33,8 @@ impl CredentialPart {
     }
 }
 
-/// The time at which a part of a node's credentials keeps the node from starting and connecting.
+/// The expiry of one part of a node's credentials. Once that part has expired, the node cannot
+/// start or make new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expiry {
@@ -44,7 +45,7 @@ pub struct Expiry {
     /// The time from which an operator should be warned, as a Unix timestamp.
     ///
     /// Warnings cover the last quarter of the validity period, up to [`EXPIRY_NOTICE_MAX`]. A
-    /// renewal that happens [when it is due](Credentials::renewal_due) therefore causes none.
+    /// renewal that happens [when it is due](Credentials::renewal_due) therefore causes no warning.
     pub warns_from: u64,
 }
 

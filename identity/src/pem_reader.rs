@@ -87,8 +87,8 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
                     label: excerpt(label),
                     detail: error.to_string(),
                 })?;
-            // Probe the type with an empty buffer first, so that unwanted bytes stay in `der` and
-            // are zeroed.
+            // First check with an empty buffer whether `T` accepts this kind of section. If it does
+            // not, the bytes stay in `der`, which is zeroed on drop.
             let is_wanted = T::from_pem(kind, Vec::new()).is_some();
             if is_wanted {
                 let bytes = mem::take(&mut *der);

@@ -103,8 +103,9 @@ impl CredentialStore {
         Ok(())
     }
 
-    /// Returns the reason why the credentials could not be loaded again, unless a later attempt has
-    /// succeeded. The node keeps working with its current credentials, but may be unable to restart.
+    /// Returns the error from the latest attempt to reload the credentials, or `None` if there was
+    /// no error. After a failed reload, the node keeps working with its current credentials, but
+    /// may be unable to restart.
     pub fn reload_error(&self) -> Option<String> {
         self.reload_error.load().as_deref().cloned()
     }
