@@ -25,8 +25,8 @@ pub enum ShardChange {
 
 /// Adapts the routes to an application. Every method has a default, and none may block.
 pub trait Application: Send + Sync + 'static {
-    /// Returns whether the application has begun to shut down, which fails both probes. The
-    /// manager's own shutdown needs no override.
+    /// Returns whether the application has begun to shut down, which fails both probes. The probes
+    /// detect the manager's own shutdown without an override.
     fn is_stopping(&self) -> bool {
         false
     }

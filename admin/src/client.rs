@@ -178,8 +178,9 @@ impl Client {
         self.while_responsive(self.send(self.http.get(url))).await?
     }
 
-    /// Waits for `work` for as long as the node responds to other requests. A node sends nothing
-    /// while it saves a state, and itself gives up a save that makes no progress.
+    /// Waits for `work` for as long as the node responds to other requests. There is no fixed
+    /// timeout, because a node sends nothing while it saves a snapshot. The node itself aborts a
+    /// save that makes no progress.
     pub(crate) async fn while_responsive<T>(
         &self,
         work: impl Future<Output = T>,
@@ -200,7 +201,8 @@ impl Client {
             .send()
             .await
             .map_err(|error| self.unreachable(error))?;
-        // A node refuses names that it does not know to protect browsers, which cannot do this.
+        // A node refuses unknown host names to protect browsers from DNS rebinding. Retry with
+        // `Host: localhost`, which a web page cannot do.
         if response.status() == StatusCode::MISDIRECTED_REQUEST
             && let Some(retry) = retry
         {
@@ -215,7 +217,8 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
-        // Another kind of server may send a body of any length.
+        // Limit how much is read, because a server that is not a node may send a body of any
+        // length.
         let mut body = Vec::new();
         while body.len() < ERROR_BODY_BYTES_MAX
             && let Ok(Some(chunk)) = response.chunk().await

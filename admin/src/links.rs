@@ -34,7 +34,8 @@ pub struct LinkStatus {
     pub bytes_sent: u64,
     /// The number of bytes received on this link.
     pub bytes_received: u64,
-    /// Whether the link sends single datagrams for the time being, because it has lost its batches.
+    /// Whether the link has temporarily stopped batching datagrams, because batched packets were
+    /// being lost.
     pub avoids_batches: bool,
     /// Whether the link sends no ECN marks, because marked handshakes have gone unanswered.
     pub avoids_ecn: bool,

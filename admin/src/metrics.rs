@@ -28,7 +28,8 @@ const BUCKETS: [f64; 8] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 /// transport, because each metric is registered only once.
 ///
 /// Does nothing if the process already has a recorder for version 0.24 of the `metrics` facade.
-/// That recorder then receives Quicraft's metrics. If you want one, install it before this call.
+/// That recorder then receives Quicraft's metrics. To use your own recorder, install it before
+/// calling this.
 pub fn start() {
     RECORDER.get_or_init(|| {
         let recorder = builder()?.install_recorder().ok()?;

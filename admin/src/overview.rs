@@ -61,13 +61,14 @@ pub struct Overview {
     pub factors: BTreeMap<String, usize>,
     /// The replica moves that are in progress or planned.
     pub rebalancing: Rebalancing,
-    /// The snapshots that have been saved, sent, received or loaded for at least a second.
+    /// The snapshots that are being saved, sent, received or loaded, if that has already taken at
+    /// least a second.
     #[serde(default)]
     pub copies: Vec<CopySeen>,
     /// The operations that are in progress, oldest first.
     #[serde(default)]
     pub operations: Vec<OperationSeen>,
-    /// Whether the latest repair is in progress, or has ended before it was done.
+    /// Whether the latest repair is still in progress, or has ended without succeeding.
     #[serde(default)]
     pub has_unfinished_repair: bool,
     /// See [`ClusterStatus::awaiting_addition`].
@@ -176,7 +177,7 @@ pub struct NodeSeen {
     /// minutes.
     #[serde(default)]
     pub is_restarting: bool,
-    /// If the node is unreachable because it has stopped by itself, the error that it has named.
+    /// The error that the node reported, if it is unreachable because it has stopped by itself.
     #[serde(default)]
     pub fault: Option<String>,
     /// Whether an operation is removing or replacing the node.
@@ -548,7 +549,7 @@ fn is_hidden(node: u64, nodes: &[NodeView]) -> bool {
 }
 
 impl GroupSeen {
-    /// Returns whether the group responds to requests, or is not meant to.
+    /// Returns whether the group responds to requests. An unused group always counts as served.
     pub fn is_served(&self) -> bool {
         self.is_unused || self.verdict().is_served()
     }

@@ -86,7 +86,8 @@ impl From<ClusterError> for Refusal {
     fn from(error: ClusterError) -> Self {
         let status = match &error {
             ClusterError::Node(_) | ClusterError::Name(_) => StatusCode::BAD_REQUEST,
-            // The manager's message names a method, where an operator needs the route.
+            // Replace the manager's message, which names a Rust method, with one that names the
+            // command and the route.
             ClusterError::Refused(MetaRefusal::OtherAddress { node, known }) => {
                 let error = format!(
                     "node {node} is already a member at {known}; to change its address, run \

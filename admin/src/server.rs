@@ -1,7 +1,7 @@
 //! Serves a router on a TCP port or a Unix socket, with a bounded number of connections.
 //!
 //! The port is open to anyone. Without limits, its connections could use up the file descriptors
-//! that the log needs.
+//! that the Raft log needs.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -36,8 +36,8 @@ pub const SOCKET: &str = "admin.sock";
 /// has not sent a request is closed, so that idle clients cannot delay a probe.
 const CONNECTIONS_MAX: usize = 128;
 
-/// The connection limit while the server uses the reserved file descriptors, which the log also
-/// needs.
+/// The connection limit while the server uses the reserved file descriptors, which the Raft log
+/// also needs.
 const SCARCE_CONNECTIONS_MAX: usize = 8;
 
 /// The time within which a client must send its request.
@@ -91,7 +91,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.task.abort();
         if let Some(socket) = &self.socket {
-            // The next start replaces a socket that cannot be removed.
+            // If the socket cannot be removed, the next start replaces it.
             drop(std::fs::remove_file(socket));
         }
     }
@@ -107,7 +107,8 @@ pub(crate) fn on_port(address: SocketAddr, router: Router) -> Starting<'static> 
             .map_err(|source| ServeError::Port { address, source })?;
         Ok(Server {
             address: listener.local_addr().ok(),
-            // This task needs no owner, because `/healthz` fails without it.
+            // No `TaskOwner` has to watch this task for panics, because `/healthz` stops responding
+            // if the task dies.
             task: tokio::spawn(serve(listener, router, LIFETIME)).abort_handle(),
             socket: None,
         })
@@ -119,7 +120,8 @@ pub(crate) fn on_socket(directory: &Path, router: Router, tasks: TaskOwner) -> S
         let path = directory.join(SOCKET);
         match bind_socket(directory).await {
             Ok(listener) => Ok(Server {
-                // A backup or a membership change may take any time.
+                // Connections have no time limit here, because a backup or a membership change can
+                // take arbitrarily long.
                 task: tokio::spawn(tasks.own(serve(listener, router, Duration::MAX)))
                     .abort_handle(),
                 address: None,
@@ -140,7 +142,7 @@ async fn bind_socket(directory: &Path) -> io::Result<tokio::net::UnixListener> {
 
     let short = crate::socket_path::SocketPath::new(directory);
     let path = &short.path;
-    // A process that was killed has left its socket behind.
+    // Remove a stale socket that a killed process has left behind.
     let existing = fs::symlink_metadata(path).await;
     if existing.is_ok_and(|metadata| metadata.file_type().is_socket())
         && let Err(error) = UnixStream::connect(path).await
@@ -187,7 +189,7 @@ impl Listener for tokio::net::UnixListener {
 }
 
 /// Accepts a connection, even if the application has used up its file descriptors. Also returns
-/// whether that is the case.
+/// whether the descriptors were used up.
 async fn accept<L: Listener>(listener: &L) -> (L::Stream, bool) {
     loop {
         let mut is_scarce = false;
@@ -262,7 +264,8 @@ async fn serve(listener: impl Listener, router: Router, lifetime: Duration) {
             CONNECTIONS_MAX
         };
         if connections.len() >= limit {
-            // A request that has already arrived is read first.
+            // Yield first, so that a connection whose request has already arrived can read it and
+            // is not closed as silent.
             tokio::task::yield_now().await;
             if let Some(oldest) = silent.iter().find(|connection| connection.is_silent()) {
                 oldest.task.abort();

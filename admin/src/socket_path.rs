@@ -17,7 +17,8 @@ pub(crate) struct SocketPath {
 }
 
 impl SocketPath {
-    /// Reaches a directory with a long path through a file descriptor, where that is possible.
+    /// Returns a path to the socket in `directory`. If the normal path is too long, the result goes
+    /// through `/proc/self/fd` where that is available.
     pub(crate) fn new(directory: &Path) -> Self {
         let path = directory.join(SOCKET);
         if path.as_os_str().len() > PATH_BYTES_MAX

@@ -169,7 +169,7 @@ impl Task {
     }
 }
 
-/// The advice for the case that one node was restored or recovered in order to repair it.
+/// The advice for an operator who has run `restore` or `recover` only to repair one broken node.
 const REPLACE_INSTEAD: &str = "If the original cluster still serves and only this node was broken, do \
     not start it: leave the other nodes as they are, and run `quicraft replace` on one of them.";
 

@@ -79,7 +79,8 @@ async fn save(
         if let Err(error) = output.writer().write_all(&chunk).await {
             return Err(output.error(error));
         }
-        // The verification stops reading only when it fails, and then reports why.
+        // Ignore a write error. It means that the verification has failed, and the verification
+        // reports its own error.
         drop(copy.write_all(&chunk).await);
     }
 }

@@ -79,7 +79,7 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
-            // The next attempt overwrites a file that cannot be removed.
+            // If the file cannot be removed, the next attempt overwrites it.
             drop(fs::remove_file(part));
         }
     }
@@ -97,7 +97,8 @@ fn create_locked(path: &Path, part: &Path) -> io::Result<fs::File> {
         .create(true)
         .truncate(false)
         .open(part)?;
-    // A temporary file that is not locked was left by a command that was killed.
+    // If the temporary file already exists and is not locked, a killed command left it behind, so
+    // it can be overwritten.
     fs4::FileExt::try_lock(&file)
         .map_err(|error| io::Error::other(format!("another process is writing it: {error}")))?;
     file.set_len(0)?;

@@ -1,4 +1,4 @@
-//! The steps that the status advises, as values, and their wording.
+//! The steps that `quicraft status` recommends, as typed values and as text.
 
 use std::collections::BTreeSet;
 
@@ -98,7 +98,8 @@ impl Step {
         Self::Other { text: text.into() }
     }
 
-    /// Describes the step after a sentence about the nodes `subject`.
+    /// Describes the step. The text follows a sentence about the nodes in `subject`, so it may
+    /// refer to those nodes with a pronoun.
     fn describe(&self, subject: &BTreeSet<u64>) -> String {
         match self {
             Self::Start { nodes } => format!("start {} again", name_or_pronoun(nodes, subject)),
@@ -147,7 +148,8 @@ impl Step {
 }
 
 impl Advice {
-    /// Describes the advice after a sentence about the nodes `subject`.
+    /// Describes the advice. The text follows a sentence about the nodes in `subject`, so it may
+    /// refer to those nodes with a pronoun.
     pub(super) fn describe(&self, subject: &BTreeSet<u64>) -> String {
         let step = self.step.describe(subject);
         if self.if_lost.is_empty() {

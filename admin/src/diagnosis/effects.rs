@@ -47,7 +47,7 @@ impl Effect {
         }
     }
 
-    /// Returns the predicate for one subject and for several.
+    /// Returns the verb phrase that describes the effect, in its singular and plural forms.
     const fn predicates(self) -> [&'static str; 2] {
         match self {
             Self::RefusingRequests => ["refuses all requests", "refuse all requests"],
@@ -125,8 +125,8 @@ impl Effects {
         groups.into_iter().collect()
     }
 
-    /// Describes one effect without naming its groups, which are counted out of `total` if that is
-    /// given.
+    /// Describes one effect, and counts its groups instead of naming them. If `total` is given, the
+    /// count has the form "2 of 8 groups".
     pub(super) fn describe(&self, effect: Effect, total: Option<usize>) -> String {
         let subjects = self.subjects.get(&effect).cloned().unwrap_or_default();
         let [one, many] = effect.predicates();
@@ -143,7 +143,8 @@ impl Effects {
     pub(super) fn sentences(&self) -> Vec<String> {
         let mut sentences = Vec::new();
         for (&effect, subjects) in &self.subjects {
-            // The causes that make a node unready say so themselves.
+            // Omit `Unready` if there are other effects, because the text of the cause already
+            // implies that the node is not ready.
             if effect == Effect::Unready && self.subjects.len() > 1 {
                 continue;
             }

@@ -44,7 +44,7 @@ pub struct Diagnosis {
     pub severity: Severity,
     /// The worst effect, or the statement that everything is served.
     pub headline: String,
-    /// The failures that the cluster can still take. It is empty if no group is served.
+    /// The further failures that the cluster can tolerate. It is empty if no group is served.
     pub tolerance: String,
     /// The causes of all problems, the one with the worst effect first.
     pub findings: Vec<Finding>,
@@ -62,7 +62,7 @@ pub struct Finding {
     pub effects: Vec<String>,
     /// The action that an operator should take.
     pub remedy: String,
-    /// The same action as a value. A node of version 0.1.5 or earlier sends none.
+    /// The action in `remedy` as structured data. A node of version 0.1.5 or earlier sends none.
     #[serde(default)]
     pub advice: Advice,
     /// The errors behind the cause, which may be long.

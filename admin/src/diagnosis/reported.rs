@@ -40,7 +40,7 @@ impl ReportedError<'_> {
     }
 }
 
-/// Returns whether a concern from an earlier version passes on the health report of a node.
+/// Returns whether a concern from an earlier version quotes the health report of a node.
 pub(super) fn is_health_report(concern: &Concern) -> bool {
     concern.what.contains(" reports that ")
 }

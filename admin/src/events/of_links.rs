@@ -12,7 +12,8 @@ use super::description::Weight::{Alarm, Detail, News, Warning};
 /// Describes transport events, and leaves out the repetitions of a failure that is being retried.
 #[derive(Default)]
 pub(super) struct Describer {
-    /// The failures that have been described since a link or the credentials last changed for the better.
+    /// The failures that have already been described. The set is cleared when a link comes up or
+    /// the credentials load successfully.
     described: HashSet<String>,
 }
 
@@ -28,7 +29,7 @@ impl Describer {
             | Event::GoingAway { .. }
             | Event::SnapshotSent { .. }
             | Event::SnapshotReceived { .. } => return Some(told),
-            // The port differs from one attempt to the next.
+            // Leave the port out of the key, because it differs from one attempt to the next.
             Event::CertificateRefused {
                 address, detail, ..
             } => format!("{} {detail}", address.ip()),

@@ -22,8 +22,8 @@ pub(super) fn prefix(level: Level) -> &'static str {
     }
 }
 
-/// Compares standard error with the stream that systemd has named. The variable alone proves nothing,
-/// because a process whose output is redirected inherits it too.
+/// Checks whether standard error is the stream that systemd names in `JOURNAL_STREAM`. It is not
+/// enough that the variable is set, because a process with redirected output also inherits it.
 #[cfg(unix)]
 fn is_journal() -> Option<bool> {
     use std::os::fd::AsFd as _;
@@ -61,7 +61,7 @@ impl MakeWriter<'_> for Prioritized {
     }
 }
 
-/// The writer of one event, which arrives in a single call.
+/// The writer for one event. The subscriber writes the whole event in a single `write` call.
 pub(super) struct Line {
     queue: NonBlocking,
     prefix: &'static str,

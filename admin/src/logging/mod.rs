@@ -1,8 +1,9 @@
 //! Writes the log to standard error, in a way that can neither block nor panic a node.
 //!
-//! A subscriber that writes directly blocks the runtime's threads once a log collector stalls, and panics
-//! if the disk is full. Here, lines wait in a bounded queue for a thread of their own. They are dropped
-//! while the queue is full or the output fails, and the log reports their number when it continues.
+//! A subscriber that writes directly blocks the runtime's threads once a log collector stalls, and
+//! panics if the disk is full. This module puts the lines in a bounded queue, from which a
+//! dedicated thread writes them. They are dropped while the queue is full or the output fails, and
+//! the log reports their number when it continues.
 //!
 //! If standard error is systemd's journal, each line has the priority of its level.
 //!
@@ -31,7 +32,7 @@ use self::journal::Prioritized;
 /// The number of lines that can wait to be written: 8,192.
 pub const QUEUED_LINES_MAX: usize = 8_192;
 
-/// How long the end of the log waits for the queued lines to be written: 1 s.
+/// How long closing the log waits for the queued lines to be written: 1 s.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread that writes the log. It is global, because a subcommand exits the process without dropping
@@ -102,7 +103,8 @@ fn install(default_filter: &str) -> NonBlocking {
         .with_ansi(false);
     let subscriber = tracing_subscriber::registry().with(lines).with(filter);
     let is_installed = subscriber.try_init().is_ok();
-    // A panic that aborts the process leaves no time to write the queue.
+    // Install the hook only if panics unwind. A panic that aborts the process leaves no time to
+    // write the queued lines.
     if is_installed && cfg!(panic = "unwind") {
         let queue = queue.clone();
         let previous = panic::take_hook();
@@ -118,7 +120,8 @@ fn install(default_filter: &str) -> NonBlocking {
     queue
 }
 
-/// Combines the two filters. A misspelt level counts as a target, and must not switch off all others.
+/// Returns `chosen` if it has a default level, and otherwise adds it to `default_filter`. A
+/// misspelt level is parsed as a target name, and must not disable logging for all other targets.
 fn choose_filter(default_filter: &str, chosen: &str) -> Result<Targets, ParseError> {
     if chosen.is_empty() {
         return default_filter.parse();
@@ -163,7 +166,8 @@ fn start_writer(
 }
 
 fn stop_writer(writer: WorkerGuard) {
-    // If the queue is full, the guard complains on standard output, which may have stalled too.
+    // Drop the guard on another thread, because that can block. If the queue is full, the guard
+    // prints a message to standard output, which may have stalled too.
     let (done_sender, done) = mpsc::sync_channel::<()>(0);
     let stopping = thread::Builder::new().spawn(move || {
         drop(writer);
@@ -176,7 +180,7 @@ fn stop_writer(writer: WorkerGuard) {
 }
 
 fn push_line(queue: &NonBlocking, text: impl Display) {
-    // The queue counts a line that it cannot accept, and never fails.
+    // The write never fails. If the queue is full, it drops the line and counts it.
     drop(queue.clone().write_all(format!("{text}\n").as_bytes()));
 }
 
@@ -242,7 +246,8 @@ impl<W: Write> Write for Output<W> {
                 self.reported = dropped;
             }
         }
-        // The thread would print an error to standard error, and panic if that fails too.
+        // Never return an error. The writer thread would print it to standard error, and panic if
+        // printing failed too.
         Ok(())
     }
 }

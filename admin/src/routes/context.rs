@@ -21,8 +21,8 @@ pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 /// elections.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of backups that a node writes concurrently. A client that has disconnected counts
-/// until the next write fails, so an immediate retry needs a second slot.
+/// The number of backups that a node writes concurrently. A disconnected client keeps its slot
+/// until the next write to it fails, so an immediate retry needs a second slot.
 pub(super) const BACKUPS_MAX: usize = 2;
 
 /// A JSON body. Handlers convert a rejection themselves, so that every error has the same format.

@@ -75,7 +75,8 @@ pub(crate) fn router(context: Context, access: Access) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .route_layer(Extension(access))
         .route_layer(from_fn_with_state(context.clone(), check_origin));
-    // Load balancers and monitoring use these routes under their own host names.
+    // These routes skip the origin and host name checks, because load balancers and monitoring
+    // systems use their own host names.
     Router::new()
         .route("/healthz", get(probes::live))
         .route("/readyz", get(probes::ready))

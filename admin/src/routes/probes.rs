@@ -31,14 +31,15 @@ pub(super) async fn ready(State(context): State<Context>) -> Result<Json<Passed>
     probe(&context, Health::is_ready, explains_unreadiness)
 }
 
-/// Returns whether `reason` belongs in the response of a node that is not ready. A restore does not affect
-/// readiness by itself, but is the cause of a missing quorum, and its advice is the way back.
+/// Returns whether `reason` belongs in the response of a node that is not ready. A restore does not
+/// affect readiness by itself, but is included because it can cause a missing quorum, and its
+/// message explains how to recover.
 fn explains_unreadiness(reason: &Reason) -> bool {
     reason.affects_readiness() || *reason == Reason::Restored
 }
 
-/// Unless the node's health `passes`, returns a 503 response that lists the reasons for which `fails`
-/// is `true`.
+/// Checks the node's health with `passes`. If the check fails, returns a 503 response that lists
+/// the reasons that `fails` selects.
 fn probe(
     context: &Context,
     passes: fn(&Health) -> bool,
@@ -48,7 +49,8 @@ fn probe(
     if context.application.is_stopping() {
         return Err(refusal(Reason::Stopping.to_string()));
     }
-    // A group that opens after the report is missing from it, and must not count as having a leader.
+    // List the groups before taking the health report. Otherwise, a group that opens in between
+    // would be missing from the report, and would count as having a leader.
     let mut groups = context.manager.group_names();
     let health = context.manager.health();
     if !passes(&health) {

@@ -20,10 +20,11 @@ pub(super) struct Repair {
     nodes: BTreeSet<u64>,
     /// The path of a backup on this node.
     backup: Option<PathBuf>,
-    /// The failed replicas that may be deleted, as the node for each group.
+    /// For each group, the node whose failed replica may be deleted.
     #[serde(default)]
     delete: BTreeMap<GroupName, u64>,
-    /// The field is required, so that no write is given up by mistake.
+    /// Whether to only report the plan. The field is required, so that omitting it cannot start a
+    /// repair that loses writes.
     dry_run: bool,
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn pause(
     Ok(Json(manager.rebalancing()?))
 }
 
-/// A request to hold the switch to a new release back, or to make it.
+/// A request to postpone the switch to a new release, or to activate that release.
 #[derive(Deserialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(super) enum Switch {
@@ -128,7 +128,8 @@ pub(super) async fn compare(
     headers: HeaderMap,
 ) -> Result<Json<Vec<Compared>>, Refusal> {
     let deadline = deadline_of(&headers, LONG_TIMEOUT)?;
-    // The `meta` group has a result only if it is named, or if its replicas differ.
+    // Select all groups by name. With `GroupSelection::All`, the `meta` group would have a result
+    // only if its replicas differ.
     let mut groups = GroupSelection::All;
     if let Ok(state) = manager.cluster_state() {
         let names = state.groups.keys().cloned().chain(manager.group_names());
@@ -136,7 +137,7 @@ pub(super) async fn compare(
     }
     let results = manager.compare_replicas(groups, deadline).await;
     let mut compared: Vec<_> = results.into_iter().map(Compared::new).collect();
-    // An application's own `meta` group may have no digests.
+    // Omit empty results, because an application's own `meta` group may provide no digests.
     compared.retain(|group| !group.is_empty());
     Ok(Json(compared))
 }

@@ -1,5 +1,5 @@
-//! The files of `quicraft report`. Only the node itself can produce them, so a node fetches those of its
-//! peers over their links.
+//! The files of `quicraft report`. Each node can produce only its own files, so it fetches the
+//! files of its peers over the links to them.
 
 use std::sync::Arc;
 

@@ -135,7 +135,8 @@ async fn add_node_files(
     overview: &Overview,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    // Every node that can collect files has settings of its own.
+    // Check whether this node supports report files by requesting its own settings, which every
+    // supporting node provides.
     if let Err(error) = node_file(session, overview.node, "settings.txt").await {
         if refusal_status(&error) != Some(StatusCode::NOT_FOUND) {
             return Err(error);
@@ -225,7 +226,7 @@ fn versions(overview: &Overview) -> String {
     )
 }
 
-/// Refuses an output that cannot take the archive, before anything is collected.
+/// Checks that `path` is a valid destination for the archive, before anything is collected.
 fn check_output(path: &Path) -> io::Result<()> {
     if is_standard_stream(path) {
         if io::stdout().is_terminal() {

@@ -134,11 +134,12 @@ async fn for_each_group<T: DeserializeOwned>(
 
 pub(crate) async fn drain(session: &Session, node: u64, is_forced: bool) -> Result<(), Failure> {
     let mut body = json!({ "node": node });
-    // An earlier version refuses a field that it does not know.
+    // Send the field only if it is needed, because earlier versions refuse unknown fields.
     if is_forced {
         body["force"] = true.into();
     }
-    // A drain keeps trying until its deadline, even if no other node can lead.
+    // Cap the timeout, because a drain keeps trying until its deadline even if no other node can
+    // lead.
     let timeout = session.timeout().min(DRAIN_TIMEOUT);
     move_leaders(session, "drain", body, timeout).await
 }
@@ -376,7 +377,7 @@ pub(crate) async fn rebuild(
 ) -> Result<(), Failure> {
     let overview = session.overview().await?;
     let mut body = json!({ "group": group, "node": node });
-    // An earlier version refuses a field that it does not know.
+    // Send the field only if it is needed, because earlier versions refuse unknown fields.
     if let Some(source) = source {
         check_replica(&overview, group, source)?;
         body["source"] = source.into();
@@ -399,7 +400,7 @@ pub(crate) async fn rebuild(
         eprintln!("rebuilding the replica");
     }
 
-    // A second attempt might delete the new replica, so there is only one.
+    // Do not retry the request, because a second attempt might delete the new replica.
     let client = session.client()?;
     let rebuilt: Value = client
         .request(Method::POST, "/admin/rebuild", &body, session.timeout())

@@ -30,7 +30,7 @@ impl fmt::Display for OperationState {
     }
 }
 
-/// The liveness of a group member if it is down, and otherwise its role.
+/// The state shown for a group member: `Dead` or `Failed` if it is down, and otherwise its role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
     Dead,

@@ -29,7 +29,8 @@ use self::session::{Failure, Session, printable};
 async fn main() -> ExitCode {
     let Arguments { options, command } = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        // A monitoring system would read clap's exit code as CRITICAL.
+        // With `--check`, exit with UNKNOWN after a usage error, because a monitoring system would
+        // read clap's exit code as CRITICAL.
         Err(error) if error.use_stderr() && std::env::args_os().any(is_check) => {
             eprint!("{error}");
             return ExitCode::from(status::UNKNOWN);

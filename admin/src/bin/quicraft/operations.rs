@@ -1,4 +1,4 @@
-//! The commands that list and cancel operations, and the waiting for an operation.
+//! The commands that list and cancel operations, and the code that waits for an operation to end.
 //!
 //! A node does not return the ID of the operation that a request begins, and lists only a
 //! description of each operation. This module therefore parses the descriptions to find the
@@ -96,7 +96,7 @@ pub(crate) async fn carry_out(session: &Session, request: Request<'_>) -> Result
         _ => return session.change(method, path, body).await,
     };
 
-    // An operation that had already ended cannot be that of this request.
+    // Ignore the operations that have already ended, because they cannot belong to this request.
     let ended_before: Vec<_> = before
         .iter()
         .filter(|operation| !operation.is_running())
@@ -168,7 +168,7 @@ pub(crate) async fn show(session: &Session) -> Result<(), Failure> {
     session.print(&listed, &text)
 }
 
-/// Lists the operations that have ended last, and then all that are running.
+/// Lists the most recent operations that have ended, and then all running operations.
 fn operations_table(operations: &[Operation]) -> String {
     let (running, ended): (Vec<_>, Vec<_>) = operations
         .iter()
@@ -188,7 +188,8 @@ pub(crate) async fn cancel(session: &Session, id: u64) -> Result<(), Failure> {
         .operations
         .iter()
         .find(|operation| operation.id == id && operation.can_cancel);
-    // The node explains why any other operation cannot be cancelled.
+    // Ask for confirmation only if the operation can be cancelled. Otherwise, send the request
+    // anyway, so that the node explains why it refuses.
     if let Some(Operation { operation, .. }) = found {
         session.confirm(&format!(
             "This cancels operation {id} ({operation}). A new node that has not finished joining is \

@@ -16,7 +16,7 @@ pub(crate) async fn run(
     backup: Option<PathBuf>,
     is_dry: bool,
 ) -> Result<(), Failure> {
-    // The node reads the file, and has another working directory.
+    // Make the path absolute, because the node reads the file and has its own working directory.
     let backup = backup.map(std::path::absolute).transpose()?;
     let backup = backup.as_ref().map(|path| path.to_string_lossy());
     let mut body = json!({ "nodes": nodes, "backup": backup, "dry_run": true });

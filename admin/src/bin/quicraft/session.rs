@@ -48,8 +48,8 @@ pub(crate) enum Failure {
     Problem(String),
 }
 
-/// Replaces the control characters in text from the cluster, which a terminal would act on. That
-/// includes those that change the direction of the text that follows.
+/// Replaces the control characters in text from the cluster, so that the terminal does not
+/// interpret them. This includes the characters that change the text direction.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(is_terminal_control, "\u{fffd}")
 }
@@ -158,7 +158,7 @@ impl Session {
                 output = &mut work => return output,
                 line = check => line,
             };
-            // The work itself reports it if the node stops responding.
+            // Ignore a failed progress check. If the node stops responding, `work` reports that.
             if let Some(line) = line
                 && line != printed
             {
@@ -188,7 +188,7 @@ impl Session {
             printable(text)
         };
         match writeln!(io::stdout(), "{text}") {
-            // A reader such as `head` has seen enough.
+            // A reader such as `head` has closed the pipe, which is not an error.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         }

@@ -133,7 +133,8 @@ fn findings(findings: &[Finding], room: usize, is_verbose: bool) -> Vec<String> 
     lines
 }
 
-/// Describes the work in progress, in one line for each piece unless it `is_verbose`.
+/// Describes the work in progress, with one line for each activity. Unless `is_verbose` is set, the
+/// number and the width of the lines are limited.
 fn activities(overview: &Overview, is_verbose: bool) -> Vec<String> {
     let mut lines: Vec<_> = overview.operations.iter().map(describe_operation).collect();
     if !overview.rebalancing.is_done() || overview.rebalancing.is_paused {
@@ -267,7 +268,7 @@ fn bytes(number: u64) -> String {
         .into_iter()
         .find(|(size, _)| number / size >= 10)
         .unwrap_or((KIB, "KiB"));
-    // Round as the status page does, but show only nothing as zero.
+    // Round as the status page does, but never round a nonzero size down to zero.
     let mut rounded = number.saturating_add(size / 2) / size;
     if rounded == 0 && number > 0 {
         rounded = 1;

@@ -33,7 +33,7 @@ fn crls_by_node(overview: &Overview) -> impl Iterator<Item = (u64, &[CrlInUse])>
     })
 }
 
-/// Reports the nodes without a CRL, unless the whole cluster does without revocation.
+/// Reports the nodes without a CRL, unless no node has a CRL.
 fn missing_crl(overview: &Overview) -> Option<Cause> {
     let (peer, _) = crls_by_node(overview).find(|(_, crls)| !crls.is_empty())?;
     let ids: BTreeSet<_> = crls_by_node(overview)
@@ -63,8 +63,8 @@ struct OutdatedCrl {
 
 /// Reports the nodes whose CRL lacks a revocation that another node has from the same CA.
 ///
-/// Dates do not decide this. An older list with the same revocations does no harm, and the newer
-/// list of a CA that was restored from a backup is the one that lacks them.
+/// This compares revocations rather than dates. An older CRL with the same revocations is harmless,
+/// and a newer CRL can lack revocations if its CA was restored from a backup.
 fn outdated_crl(overview: &Overview) -> Option<Cause> {
     let all_crls: Vec<_> = crls_by_node(overview)
         .flat_map(|(node, crls)| crls.iter().map(move |crl| (node, crl)))
@@ -89,8 +89,8 @@ fn outdated_crl(overview: &Overview) -> Option<Cause> {
     })
 }
 
-/// Compares a CRL of `node` with its fullest version in `all_crls`. Returns `None` if both have the
-/// same revocations.
+/// Compares a CRL of `node` with the most complete version of that CRL in `all_crls`. Returns
+/// `None` if both have the same revocations.
 fn compare_crl(node: u64, own: &CrlInUse, all_crls: &[(u64, &CrlInUse)]) -> Option<OutdatedCrl> {
     // The fullest version has the most revocations. The newest one wins a tie.
     let &(peer, fullest) = all_crls
@@ -109,7 +109,7 @@ fn compare_crl(node: u64, own: &CrlInUse, all_crls: &[(u64, &CrlInUse)]) -> Opti
     Some(OutdatedCrl { node, peer, detail })
 }
 
-/// Returns the parts of a node's credentials that are near their end.
+/// Returns the parts of a node's credentials that expire soon or have expired.
 fn near_expiries(node: &NodeSeen) -> impl Iterator<Item = &CredentialExpiry> {
     node.vitals
         .iter()
@@ -117,7 +117,8 @@ fn near_expiries(node: &NodeSeen) -> impl Iterator<Item = &CredentialExpiry> {
         .filter(|expiry| expiry.is_near)
 }
 
-/// A part of the credentials that is near its end. The nodes that share it have one cause.
+/// A part of the credentials that expires soon or has expired. Nodes with equal values are reported
+/// together in one cause.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ExpiringPart<'a> {
     label: &'a str,
@@ -125,7 +126,8 @@ struct ExpiringPart<'a> {
 }
 
 impl ExpiringPart<'_> {
-    /// Returns the cause for the nodes `ids`, the first of which has `seconds_left`.
+    /// Returns the cause for the nodes `ids`. `seconds_left` is the time until their earliest
+    /// expiry.
     fn explain(&self, ids: &BTreeSet<u64>, seconds_left: u64) -> Cause {
         const NEW_CA: &str = "move the cluster to a new CA; see docs/runbook/renew.md";
         const REFRESH: &str =
@@ -147,7 +149,7 @@ impl ExpiringPart<'_> {
     }
 }
 
-/// Returns one cause for each part that is near its end, the most urgent first.
+/// Returns one cause for each part that expires soon or has expired, the most urgent first.
 fn expiring(overview: &Overview) -> Vec<Cause> {
     let nodes_by_part = nodes_by(overview, |node| {
         near_expiries(node).map(|expiry| ExpiringPart {
@@ -195,7 +197,8 @@ impl LoadFailure {
 fn unloadable(overview: &Overview, failure: LoadFailure) -> Option<Cause> {
     let mut errors = BTreeMap::new();
     for node in &overview.nodes {
-        // Expired files cannot be loaded either, which is no second problem.
+        // Skip a node with expired credentials. They also fail to load, but `expiring` already
+        // reports them.
         if near_expiries(node).any(|expiry| expiry.seconds_left == 0) {
             continue;
         }

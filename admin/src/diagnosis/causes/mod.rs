@@ -27,7 +27,7 @@ pub(super) struct Cause {
     pub(super) effects: Effects,
     /// The nodes whose replicas may be down for this reason.
     pub(super) nodes: BTreeSet<u64>,
-    /// The only groups that the cause concerns, unless the set is empty.
+    /// The groups to which the cause is limited. An empty set means that it can affect any group.
     groups: BTreeSet<GroupName>,
     /// Whether the nodes may be lost for good, so that the remedy depends on the effects.
     may_be_lost: bool,
@@ -76,7 +76,8 @@ impl Cause {
 
 /// Returns every cause that has an effect.
 pub(super) fn find(overview: &Overview) -> Vec<Cause> {
-    // Such a node knows nothing about its members, which may be a healthy cluster.
+    // If most members belong to another cluster, report only that. The reporting node knows nothing
+    // about those members, and their cluster may be healthy.
     if let Some(cause) = other_cluster(overview) {
         return vec![cause];
     }
@@ -232,7 +233,7 @@ fn default_cause(
     }
 }
 
-/// Returns the IDs of the nodes under each key that `keys` returns for them.
+/// Groups the node IDs by key. A node is listed under every key that `keys` returns for it.
 fn nodes_by<'a, K: Ord, I: IntoIterator<Item = K>>(
     overview: &'a Overview,
     keys: impl Fn(&'a NodeSeen) -> I,

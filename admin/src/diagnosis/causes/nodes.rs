@@ -157,7 +157,8 @@ fn refused(overview: &Overview, ids: &BTreeSet<u64>, refusal: RefusedHandshake<'
             };
             Cause::with_step(text, step)
         }
-        // Either side may have the only copy of the latest writes.
+        // The advice does not choose a side, because either cluster may have the only copy of the
+        // latest writes.
         RefusalKind::WrongCluster => Cause::new(
             failed_handshake(me, ids, refusal.label),
             "they belong to different clusters, so check the addresses; if a node was restored \
@@ -176,7 +177,7 @@ fn failed_handshake(me: u64, ids: &BTreeSet<u64>, code: &str) -> String {
     format!("the handshake between node {me} and {peers} fails with {code}")
 }
 
-/// Returns the cause if most members of the reporting node belong to another cluster.
+/// Returns the cause if most nodes in the reporting node's member list belong to another cluster.
 pub(super) fn other_cluster(overview: &Overview) -> Option<Cause> {
     let me = overview.node;
     let node = overview.nodes.iter().find(|node| node.node == me)?;
@@ -203,7 +204,8 @@ struct Report<'a> {
 
 /// Returns the problems that the nodes report about themselves.
 pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
-    // Grouping by label keeps apart the symptoms that only a later version knows.
+    // Group by label rather than by kind, so that unknown symptoms from a later version stay
+    // separate from each other.
     let mut reports_by_label = BTreeMap::<&str, Vec<Report<'_>>>::new();
     for node in &overview.nodes {
         for symptom in node.symptoms() {
@@ -296,7 +298,8 @@ fn refuses_data(group: &GroupSeen, kind: Option<SymptomKind>, ids: &BTreeSet<u64
     let verdict = group.verdict();
     let full_nodes = match kind {
         Some(SymptomKind::LowDiskSpace) => ids.clone(),
-        // A node warns of its inodes long before it refuses data.
+        // A node warns about low inodes long before it refuses data, so count only the voters that
+        // are also marked as low on space.
         Some(SymptomKind::LowInodes) => verdict
             .voters
             .iter()

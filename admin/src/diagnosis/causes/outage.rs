@@ -1,7 +1,9 @@
-//! Chooses the way out of an outage from the state of all nodes, and not from each cause alone.
+//! Chooses how to recover from an outage, based on the state of all nodes rather than on each cause
+//! alone.
 //!
-//! A step that loses writes is advised only if the groups would lack a majority even after every node that
-//! is expected back has returned. If fixing a running node would do instead, that comes first.
+//! A step that loses writes is advised only if the groups would lack a majority even after every
+//! node that is expected back has returned. If fixing a running node could make that step
+//! unnecessary, the fix is advised first.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,8 @@ pub(super) struct Outage<'a> {
     overview: &'a Overview,
     /// The nodes that may be lost for good.
     doubtful: BTreeSet<u64>,
-    /// The nodes that are being restarted, or that run and are only refused.
+    /// The nodes that are expected back, because they are restarting, or are running and only fail
+    /// the handshake.
     returning: BTreeSet<u64>,
     /// The nodes that are connected, but do not vote because they were restored.
     restored: BTreeSet<u64>,
@@ -114,8 +117,9 @@ impl<'a> Outage<'a> {
             && !expected.can_commit_without(&is_restored)
     }
 
-    /// Returns the same outage, in which the nodes with outdated data return unless they are among `nodes`.
-    /// Such a node is running, and has its own finding for the case that its data is lost.
+    /// Returns a copy of this outage that counts the nodes with outdated data as `returning`,
+    /// except for those in `nodes`. A node with outdated data is running, and its own finding
+    /// covers the case that its data is lost.
     fn expecting_outdated_except(&self, nodes: &BTreeSet<u64>) -> Self {
         let mut outage = self.clone();
         for node in &self.overview.nodes {
@@ -172,7 +176,8 @@ impl<'a> Outage<'a> {
         let is_down = self.unserved().next().is_some();
         let last = self.last_step(nodes);
 
-        // While a group is down, every step depends on all the nodes that might still bring it back.
+        // While a group is down, the steps apply only if all doubtful nodes are lost, because those
+        // nodes might still bring the group back.
         advice.lost = if is_down {
             self.doubtful.clone()
         } else {
@@ -226,7 +231,8 @@ impl<'a> Outage<'a> {
         }
     }
 
-    /// Returns the step that lets a restored node in on the responding nodes that have no link to it.
+    /// Returns the step that readmits a restored node: running `quicraft forget` on each responding
+    /// node that has no link to it.
     fn readmission(&self) -> Option<Step> {
         for node in self.overview.responding_nodes() {
             if !self.restored.contains(&node.node) {

@@ -117,8 +117,9 @@ pub(super) fn awaiting_addition(overview: &Overview) -> Option<Cause> {
     Some(Cause::with_step(text, step).affecting(Effect::Unready, &ids))
 }
 
-/// Returns the cause for the nodes that respond but have not shown that they are ready. It applies only if
-/// nothing else is wrong, so that the status is never OK without that evidence.
+/// Returns the cause for the nodes that respond but have not shown that they are ready. It is used
+/// only if no other cause was found, and keeps the status from being OK until these nodes report
+/// that they are ready.
 pub(super) fn unready(overview: &Overview) -> Option<Cause> {
     let ids: BTreeSet<_> = overview
         .responding_nodes()
