@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest time for which a group lets an earlier cycle run.
+/// The maximum time for which a group waits for an earlier cycle to end.
 const PATIENCE_MAX: Duration = Duration::from_millis(25);
 
 /// A voter counts as nearby if its minimum round-trip time is at most this value. A batch for
@@ -33,8 +33,8 @@ struct Nearness {
 }
 
 impl Patience {
-    /// Returns how long the group lets an earlier cycle run, or `None` if the group takes no part
-    /// in cycles.
+    /// Returns how long the group waits for an earlier cycle to end, or `None` if the group takes
+    /// no part in cycles.
     ///
     /// A cycle that takes much longer than the group's own batches consists of slow groups, and is
     /// not worth waiting for.
@@ -58,8 +58,8 @@ impl Patience {
         Some(PATIENCE_MAX.min(2 * self.latency))
     }
 
-    /// Records the start of a batch, and returns whether it is expected to complete promptly. It is
-    /// not while an earlier batch is in flight, because the group may be stuck.
+    /// Records the start of a batch, and returns whether it is expected to complete promptly.
+    /// Returns `false` if an earlier batch is still in flight, because the group may be stuck.
     pub(super) const fn begin_batch(&mut self) -> bool {
         self.in_flight += 1;
         self.in_flight == 1

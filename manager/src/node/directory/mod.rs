@@ -97,8 +97,8 @@ impl Directory {
     /// if possible, and otherwise through the members listed in the meta state.
     pub(crate) fn find(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
         let hosted = self.local.hosted(name);
-        // A replica without a membership has no peers to contact. It gets its membership from the
-        // leader, which may first need this very request.
+        // Skip a replica without a membership, because it has no peers to contact. It gets its
+        // membership from the leader, which may not send it until this request has arrived.
         if let Ok(replica) = &hosted
             && !replica.group.status().voters.is_empty()
         {
@@ -145,8 +145,9 @@ impl Directory {
 
 /// Returns the nodes that may lead `group`, in the order in which to ask them.
 ///
-/// The record lists the desired roles. While a group's only vote is moving, its leader is therefore
-/// listed as a learner, and the desired voter may not be a member yet.
+/// Reachable learners are included, because the record lists the desired roles. While a group's
+/// only voter is being replaced, the leader is listed as a learner, and the desired voter may not
+/// be a member yet.
 fn possible_leaders(group: &GroupRecord, is_reachable: impl Fn(u64) -> bool) -> Vec<u64> {
     let learners = group.learners.iter().filter(|&&node| is_reachable(node));
     let mut nodes: Vec<u64> = group.voters.iter().chain(learners).copied().collect();

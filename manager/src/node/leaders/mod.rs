@@ -140,7 +140,7 @@ impl<'a> Leaders<'a> {
                         lag,
                     })
                 });
-            // A salt only spreads the successors of several groups.
+            // A salt spreads the successors of several groups over the nodes. One group needs none.
             let no_salt = 0;
             let successor = plan::successor(candidates, no_salt)
                 .ok_or_else(|| self.no_successor(group, &progress))?;
@@ -223,9 +223,11 @@ impl<'a> Leaders<'a> {
         let mut led = self.plan_input(observed, table);
         let id = observed.client.id().get();
         let leader = led.leader;
-        // Slow disks leave one replica after another behind, and make each transfer expensive.
+        // Keep a leader that is behind. With slow disks, one replica after another falls behind,
+        // and each transfer is expensive.
         let is_behind = table.trouble(leader, id) == Some(Trouble::Behind);
-        // Another leader would have to start a copy again.
+        // Keep a leader that is saving or sending a snapshot, because another leader would have to
+        // start that copy again.
         let is_source = |node, stage| node == leader && stage <= CopyStage::Sending;
         if is_behind || table.furthest_copy(id, is_source).is_some() {
             led.candidates.retain(|&node| node == leader);

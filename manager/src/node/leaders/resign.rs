@@ -16,7 +16,8 @@ use crate::observation::peers::{Disk, Fitness, Table, Trouble};
 use crate::plan::leaders::{Candidate, successor};
 use crate::plan::rank::Rank;
 
-/// Checks this node's own row in the table periodically. The task does not keep the manager alive.
+/// Periodically checks whether this node is fit to lead its groups, and transfers leadership if it
+/// is not. The task does not keep the manager alive.
 pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -29,7 +30,8 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
         } else if drained_since.is_none() {
             drained_since = Some(now);
         }
-        // The caller of a drain first gets the time to spread the groups evenly.
+        // Wait for `drain_timeout` before resigning because of a drain, so that the caller of the
+        // drain has time to spread the leaders evenly.
         let is_drained =
             drained_since.is_some_and(|since| now - since >= local.config.drain_timeout);
         if !is_drained && !local.peers.is_troubled() {
@@ -39,8 +41,9 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
         let deadline = Instant::now() + local.config.transfer_timeout;
         let transfers = successors(&local, is_drained).into_iter();
         drop(local);
-        // A stalled node cannot learn the outcome until its disk has stored the new leader's vote,
-        // so no transfer waits for another. One that fails is repeated while the problem lasts.
+        // Run the transfers concurrently, because a stalled node cannot learn the outcome of a
+        // transfer until its disk has stored the new leader's vote. A failed transfer is retried
+        // for as long as the problem lasts.
         join_all(transfers.map(async |(group, to)| group.transfer(to, deadline).await)).await;
     }
 }
@@ -53,8 +56,9 @@ fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperat
 
     let mut transfers = Vec::new();
     for group in local.running() {
-        // A leader that is merely behind stays, because its followers may be about to report the
-        // same. A rebuild would take its source's leadership back from any successor.
+        // A leader that is merely behind does not resign, because its followers may be about to
+        // report that they are behind too. A drained leader does not resign during a rebuild,
+        // because the rebuild would move leadership back to its source.
         let id = group.id().get();
         let has_trouble = table
             .trouble(me, id)

@@ -12,7 +12,7 @@ use crate::lock::lock;
 /// The length of the rest after a transfer, as a multiple of the transfer's duration.
 const REST_FACTOR: u32 = 20;
 
-/// The time until which no further pass of the balance should begin.
+/// The earliest time at which the next balancing pass should begin.
 #[derive(Debug)]
 pub(crate) struct Rest(Mutex<Instant>);
 

@@ -107,7 +107,8 @@ impl Steering<'_> {
         let rank = |group: &GroupStatus, node| {
             Rank::of(state, &table, &group.name, group.id, node).as_leader()
         };
-        // A dead peer makes no voter better than another, and must not cause work in every group.
+        // Fetch the progress only of groups in which another voter ranks better. A dead peer makes
+        // no voter better than another, so it must not cause work in every group.
         let groups = led
             .iter()
             .filter(|status| {
@@ -165,7 +166,8 @@ impl Steering<'_> {
             return None;
         }
 
-        // A voter with a stalled disk still acknowledges heartbeats, but not entries.
+        // A candidate may lack only the entries written since the previous round. This excludes a
+        // voter with a stalled disk, which still acknowledges heartbeats but not entries.
         let written = match (progress.last_log_index, tenure.previous_index) {
             (Some(now), Some(before)) => now.saturating_sub(before),
             _ => 0,

@@ -212,7 +212,8 @@ impl Assessor {
                 .to_probe
                 .extend(followers.iter().map(|follower| follower.node));
         }
-        // The leader may be dead, so find out in time whether the others can elect a new one.
+        // Without recent evidence, the leader may be dead. Probe all voters now, to learn in time
+        // whether they can elect a new leader.
         if !track.has_evidence_within(facts.grace / 2, now) {
             result.to_probe.extend(&status.voters);
         }

@@ -1,9 +1,10 @@
 //! Decides whether the trouble of some groups takes the whole node out of service. This module does
 //! no I/O.
 //!
-//! A node is ready if sending it requests is as good as sending them to another node. A group that no
-//! node can serve is therefore no reason to avoid this one. Trouble that only this node has is a
-//! reason, but only while most nodes have none, so that a load balancer is never left without nodes.
+//! A node is ready if sending it requests is as good as sending them to another node. A group that
+//! no node can serve therefore does not make this node unready. Trouble that only this node has
+//! does make it unready, but only while most nodes have no trouble, so that a load balancer is
+//! never left without nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +47,8 @@ impl Situation<'_> {
             groups,
             ..
         } = self;
-        // A node that only this one cannot reach still serves the others.
+        // Count a peer as up if only this node cannot reach it, because that peer still serves the
+        // other nodes.
         let table = self.table.clone().seen_by_peers();
         let is_served = |name: &GroupName| match cluster.groups.get(name) {
             Some(record) => cluster.is_meta_group(name) || self.is_served_elsewhere(&table, record),
@@ -66,7 +68,8 @@ impl Situation<'_> {
             .cloned()
             .collect();
 
-        // An outvoted replica still votes, so the next node of a rolling restart need not wait for it.
+        // An outvoted replica does not count as absent. It still votes, so the next node of a
+        // rolling restart need not wait for it.
         let absent = unable
             .chain(&groups.no_quorum)
             .chain(groups.starting.keys());
@@ -85,7 +88,7 @@ impl Situation<'_> {
             Some(meta) => served_elsewhere.contains(meta),
             None => true,
         };
-        // The meta group does not count, because it serves no clients.
+        // Add one for the meta group, because it serves no clients.
         let serves_nothing = unserved.len() + 1 >= cluster.groups.len();
         let is_starting = !self.has_served && !served_elsewhere.is_empty();
         let cannot_serve = is_cut_off || serves_nothing || is_starting;
@@ -137,7 +140,8 @@ impl Situation<'_> {
     }
 }
 
-/// The registered nodes to which some peer has no link, each with the time since which that is so.
+/// The registered nodes that some peer reports as down, each with the time when this node first saw
+/// such a report.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     since: BTreeMap<u64, Instant>,
@@ -147,7 +151,8 @@ impl Missed {
     /// Returns the nodes whose new groups a starting node need not wait for. A bootstrap node is never
     /// replaced once it has registered, so its new groups may be unable to start until it returns.
     ///
-    /// A node must be missed for the time `grace`, because a report may be older than its start.
+    /// A node is returned only after it has been reported down for the time `grace`, because a
+    /// peer's report may date from before that node started.
     pub(super) fn update(
         &mut self,
         cluster: &MetaState,
@@ -155,7 +160,8 @@ impl Missed {
         grace: Duration,
         now: Instant,
     ) -> BTreeSet<u64> {
-        // With only the meta group, this node could serve nothing.
+        // Keep waiting if only the meta group is bootstrapped, because this node could then serve
+        // nothing.
         let bootstrapped = cluster.groups.values().filter(|group| group.founded);
         let serves = bootstrapped.count() > 1;
         let mut missed = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Asks other nodes for their links, for the table. The choice of a leader needs them in more
-//! detail than the periodic probes provide. Also keeps a starting node unready until it has its own links.
+//! Asks other nodes for the state of their links, because choosing a leader needs more detail than
+//! the periodic probes provide. Also keeps a starting node unready until its own links are up.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -196,7 +196,7 @@ impl Monitor {
         let deadline = deadline.min(started + local.config.ask_timeout);
         let probe = async |peer| match probe::send(&local.transport, peer, deadline).await {
             Some(response) => self.record(peer, response),
-            // A probe that had no time says nothing about the peer.
+            // If the deadline had already passed, the missing response is not the peer's fault.
             None if deadline <= started => {}
             None => local.peers.record_silence(peer),
         };
@@ -229,9 +229,9 @@ impl Monitor {
         })
     }
 
-    /// While a disk is almost full, makes the local groups refuse entries if they can commit without
-    /// this node. The other groups refuse new data at its source, and need this node to commit
-    /// deletes.
+    /// While a disk is almost full, makes the local groups refuse entries if they can commit
+    /// without this node. The other groups keep storing entries here, because they need this node
+    /// to commit deletes. They refuse new data where it is proposed instead.
     fn spare_disk(&self) {
         let is_almost_full = lock(&self.state).disks.iter().any(is_almost_full);
         let was_almost_full = self.is_almost_full.swap(is_almost_full, Ordering::Relaxed);
@@ -244,7 +244,8 @@ impl Monitor {
         let meta = self.directory.state().and_then(|state| state.meta.clone());
         let mut spared = Vec::new();
         for group in self.local().running() {
-            // The meta group is small, and the node needs it to be replaced or removed.
+            // The meta group keeps storing entries, because it is small and is needed to replace or
+            // remove this node.
             let is_meta = meta.as_ref() == Some(group.name());
             let voters = group.sample().voter_sets;
             let is_spared = is_almost_full
@@ -344,7 +345,8 @@ impl Monitor {
     fn assess(&self) -> Health {
         let local = self.local();
         let table = &local.table;
-        // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
+        // Also sample the resting followers whose leader reports the group as awake, because a
+        // follower whose Raft is stuck looks as if it were at rest.
         let awake = lock(&self.state).assessor.awake_elsewhere();
         let replicas = table.active_and(awake.into_iter().map(GroupId::new));
         let previous = lock(&self.state).previous();
@@ -387,7 +389,8 @@ impl Monitor {
 
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = previous.formed_at.filter(|at| at.elapsed() < interval);
-        // One pending group that other nodes serve is enough to keep the node from becoming ready.
+        // Stop at the first pending group if the node is unready and impaired. One pending group
+        // that other nodes serve is enough to keep the node from becoming ready.
         let is_brief = !previous.was_ready && previous.is_impaired;
         let pending = if gathered.of_node.is_none() && formed_at.is_none() {
             pending_groups(&self.directory, &is_exempt, is_brief)
@@ -466,7 +469,7 @@ impl Monitor {
         }
 
         match gathered.of_node {
-            // The state of the groups is only a consequence of these reasons.
+            // Report nothing about the groups, because their state only results from this reason.
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
                 reasons.extend(gathered.other_cluster);
@@ -492,7 +495,7 @@ impl Monitor {
         reasons
     }
 
-    /// Returns a test for the groups that do not affect this node's health.
+    /// Returns a predicate that selects the groups that do not affect this node's health.
     ///
     /// A new group has no clients before it is bootstrapped. If its bootstrap node fails first, that
     /// must not take the other nodes out of service, or keep them out after a restart.
@@ -510,7 +513,7 @@ impl Monitor {
                     .update(cluster, &table, grace, Instant::now())
             }
             _ => {
-                // Nodes are not watched meanwhile, so their grace period must start again.
+                // Missing nodes are not tracked in this case, so reset their grace periods.
                 lock(&self.state).missed = Missed::default();
                 BTreeSet::new()
             }
@@ -746,7 +749,8 @@ impl State {
     /// Stores a new report, and reflects it in the gauges, the events and the errors of requests.
     fn publish(&mut self, local: &LocalGroups, groups: Assessment, health: &Health) {
         self.gauges.set(health, groups.asleep);
-        // A node that is starting quotes the errors of its own requests, so those must not quote it.
+        // Request errors quote only the concerns, which exclude `Reason::Starting`. That reason
+        // itself quotes the errors of this node's requests.
         local.concerns.set(health.concerns().cloned().collect());
 
         let kinds = health.concerns().map(Reason::kind_index);
@@ -836,7 +840,7 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
 }
 
 /// Returns the groups whose formation is incomplete and that are not exempt, each with the cause.
-/// Returns only the first one if the search `is_brief`.
+/// If `is_brief` is set, returns only the first such group.
 fn pending_groups(
     directory: &Directory,
     is_exempt: impl Fn(&GroupName) -> bool,

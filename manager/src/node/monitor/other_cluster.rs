@@ -5,9 +5,10 @@
 //! is the only voter of its groups, so it would return outdated data, and acknowledge writes that the
 //! other cluster never gets. It keeps running, and serves again once enough members have joined it.
 //!
-//! A member that has fallen silent may only be restarting, so it counts until it has had a link. A
-//! node that this node's cluster has removed or never had gets no link, so it counts only while it dials.
-//! Nothing is stored, which lets an operator end the refusals by restarting the node.
+//! A member of the other cluster that has fallen silent may only be restarting, so it counts as
+//! foreign until it has had a link to this node. A node that this node's cluster has removed or
+//! never admitted cannot get a link, so it counts as foreign only while it keeps dialling. Nothing
+//! is stored, which lets an operator end the refusals by restarting the node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,15 +20,17 @@ use crate::data::health::Reason;
 use crate::node::directory::Progress;
 use crate::node::local_groups::LocalGroups;
 
-/// How long the dial of a removed node counts. Nodes dial again about a second after a refusal.
+/// How long a removed node counts as foreign after it has dialled. Nodes dial again about a second
+/// after a refusal.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Decides whether this node refuses requests, and returns the reason if it does.
 pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> {
     let transport = &local.transport;
     let mut peers: BTreeSet<_> = configured_peers(transport, cluster).collect();
-    // The other cluster may have replaced some of the configured members. If it has none of them, its nodes
-    // are more likely former members that a recovery has left behind.
+    // Also count the other cluster's remaining nodes, because it may have replaced some of the
+    // configured members. Skip this if no configured member belongs to that cluster. Its nodes are
+    // then more likely former members that a recovery has left behind.
     let other_uid = *transport.expected_by().borrow();
     if let Some(uid) = other_uid
         && peers.iter().any(|&peer| is_foreign(transport, peer))

@@ -19,7 +19,8 @@ pub(super) fn quorum_age(sample: &GroupSample, reaches_majority: bool) -> Option
     }
 
     let acknowledged = sample.status.since_quorum?;
-    // Without heartbeats, an idle group is not acknowledged again.
+    // Without heartbeats, an idle group gets no new acknowledgements, so responses to health probes
+    // from a majority count as fresh evidence instead.
     let is_quiet = !sample.config.enable_heartbeat && reaches_majority;
     Some(if is_quiet {
         Duration::ZERO

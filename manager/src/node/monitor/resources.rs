@@ -11,7 +11,8 @@ use crate::data::health::limits::RESOURCE_INTERVAL;
 use crate::data::health::{DiskWatch, Reason, Resource, Usage};
 use crate::lock::lock;
 
-/// The memory limit rarely changes, and takes several files to read, so it is read only this often.
+/// The number of measurements per read of the memory limit. The limit rarely changes, and reading
+/// it takes several files.
 const MEASUREMENTS_PER_LIMIT: usize = 10;
 
 /// The resources that are running out.
@@ -89,7 +90,8 @@ fn record_process(
     let limit = state.shortages.memory_limit.or(limit);
     let memory = match (used, limit) {
         (Some(used), Some(limit)) => {
-            // A snapshot takes two more copies of a state, which cannot be larger than the process.
+            // Cap the estimate at twice the used memory. A snapshot needs two more copies of a
+            // state, and a state cannot be larger than the process.
             let copies_max = used.saturating_mul(2);
             let copies = for_snapshots.min(copies_max);
             let needed = used.saturating_add(copies);

@@ -236,8 +236,8 @@ impl Event {
         }
     }
 
-    /// Returns whether the event is logged by default, although one cause can raise it in every
-    /// group.
+    /// Returns whether the event's log lines need a rate limit, because the event is logged by
+    /// default and one cause can raise it in every group.
     const fn occurs_per_group(&self) -> bool {
         matches!(
             self,

@@ -70,7 +70,8 @@ impl Host {
         let mut facts = self.lasting.clone();
         facts.memory_total = system.total_memory();
         facts.memory_used = system.used_memory();
-        // sysinfo panics if it has been unable to read the total, as it is without descriptors.
+        // `cgroup_limits` panics if sysinfo could not read the total memory, which happens when the
+        // process has run out of file descriptors.
         if facts.memory_total > 0
             && let Some(container) = system.cgroup_limits()
             && container.total_memory < facts.memory_total
@@ -87,8 +88,8 @@ impl Host {
 
 /// Sets file descriptors aside for the node's own files and probes.
 pub(crate) fn reserve_descriptors() {
-    // This keeps sysinfo from holding files open. Its first use also raises the soft limit to the
-    // hard limit, which must not happen afterwards.
+    // This keeps sysinfo from holding files open. The first use of sysinfo also raises the soft
+    // limit to the hard limit, so it must come before `set_aside` lowers the soft limit.
     sysinfo::set_open_files_limit(0);
     quicraft_transport::descriptors::set_aside();
 }

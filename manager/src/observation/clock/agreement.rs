@@ -15,8 +15,8 @@ const REPORTED_FROM: u64 = 5_000_000;
 /// One node's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
-    /// The offsets of the node's wall clock if it was read just as the response arrived, and if it
-    /// was read just as the request was sent.
+    /// The possible offsets of the node's wall clock. `earliest` assumes that the clock was read
+    /// just as the response arrived, and `latest` that it was read just as the request was sent.
     pub(super) clock: Range,
     /// The earliest offset of the time that the node has agreed on before, if any.
     pub(super) agreed: Option<u64>,
@@ -38,7 +38,7 @@ impl Range {
         let mut latest: Vec<u64> = samples.iter().map(|sample| sample.clock.latest).collect();
         earliest.sort_unstable();
         latest.sort_unstable();
-        // A majority consists of this many clocks and one more.
+        // A majority consists of `half + 1` clocks.
         let half = nodes / 2;
         Some(Self {
             earliest: *earliest.iter().nth_back(half)?,
@@ -50,14 +50,15 @@ impl Range {
         self.latest.saturating_sub(self.earliest)
     }
 
-    /// Returns whether the range is so wide that one of the clocks behind it must be wrong.
+    /// Returns whether the range is so wide that one of the clocks that it comes from must be
+    /// wrong.
     pub(super) const fn is_doubtful(self) -> bool {
         self.width() >= WRONG_FROM
     }
 
     /// Returns the number of microseconds by which a clock in this range is certainly ahead of a
-    /// majority of the `nodes`, if an operator should know. The number is negative if the clock is
-    /// behind. A late response only widens its sample, and so never increases the result.
+    /// majority of the `nodes`, if that is large enough to report. The number is negative if the
+    /// clock is behind. A late response only widens its sample, and so never increases the result.
     pub(super) fn error(self, samples: &[Sample], nodes: usize) -> Option<i64> {
         let majority = Self::of_majority(samples, nodes)?;
         let ahead = self.earliest.saturating_sub(majority.latest);
@@ -105,9 +106,10 @@ pub(super) fn are_enough(samples: &[Sample], nodes: usize) -> bool {
 /// Returns the range to use from now on, or `None` if the `samples` neither support a known range
 /// nor come from a majority.
 ///
-/// The `current` range changes only as far as a majority demands, so two nodes whose clocks disagree
-/// keep the time that they had. A node without a range continues with the time of its peers. Either
-/// is given up if no clock supports it any longer, because a majority must then have been set.
+/// The `current` range changes only as far as a majority demands, so two nodes whose clocks
+/// disagree keep the time that they had. A node without a range continues with the time of its
+/// peers. Both the `current` range and the peers' time are discarded once no clock supports them,
+/// because the clocks of a majority must then have been set to another time.
 pub(super) fn correct(current: Option<Range>, samples: &[Sample], nodes: usize) -> Option<Range> {
     let known = current
         .filter(|range| range.is_supported_by(samples))

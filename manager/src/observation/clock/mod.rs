@@ -183,7 +183,7 @@ impl ClusterClock {
                         is_agreed: true,
                     });
                 }
-                // The time keeps running, but no longer proves anything.
+                // Keep the offset so that the time keeps advancing, but mark it as not agreed.
                 None => {
                     if let Some(offset) = offset {
                         offset.is_agreed = false;

@@ -189,7 +189,8 @@ impl Comparison {
     }
 
     /// Leaves out the replicas that are already `outvoted`, if they alone make up the majority.
-    /// That happens when a group loses its other voters, which does not make these ones right.
+    /// That happens when a group loses its other voters, which does not make the outvoted replicas
+    /// right.
     pub(super) fn discount(&mut self, outvoted: &BTreeSet<u64>) {
         let majority = self.majority();
         let mut agreeing = self.nodes_with(|own| Some(own) == majority);

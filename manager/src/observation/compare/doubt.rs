@@ -20,7 +20,8 @@ pub(crate) enum Doubt {
 }
 
 impl Doubt {
-    /// Returns whether the replica is known to be bad, so that a group continues from any other copy.
+    /// Returns whether the replica is known to be bad, so that any other copy is preferred when the
+    /// group is recovered.
     pub(crate) fn is_wrong(self) -> bool {
         self >= Self::Damaged
     }

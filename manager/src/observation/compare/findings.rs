@@ -246,7 +246,8 @@ impl Findings {
         let mismatch = Mismatch::of(&comparison.group, doubts);
 
         let mut state = lock(&self.state);
-        // No later comparison would withdraw a finding about a replica that has been deleted meanwhile.
+        // Store nothing if the replica has been deleted meanwhile, because no later comparison
+        // would withdraw the finding.
         let Some(replica) = state.replicas.get_mut(&id) else {
             return own.unwrap_or_default();
         };

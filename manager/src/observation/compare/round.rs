@@ -199,7 +199,7 @@ impl Participant {
 
         let id = NodeId::new(node).map_err(|error| SkipReason::CallFailed(error.to_string()))?;
         let peer = origin.handle.peer(id);
-        // Waiting for a node that is down would cost a timeout in every group.
+        // Skip a node that is down, because waiting for it would cost a timeout in every group.
         if !peer.is_linked() {
             return Err(SkipReason::NotConnected);
         }
@@ -258,7 +258,8 @@ impl Participant {
                 Ok(None)
             }
             Step::Collect => self.collect(digests, deadline).await.map(Some),
-            // The result concerns an earlier replica, which may have been rebuilt since.
+            // Ignore a result for which this replica was not prepared. It concerns an earlier
+            // replica, which may have been rebuilt since.
             Step::Conclude(_) if !self.has_taken_part.load(Ordering::Relaxed) => Ok(None),
             Step::Conclude(comparison) => {
                 let mut concluded = self.concluded.lock().await;
@@ -268,7 +269,8 @@ impl Participant {
                     let doubt = self.findings.record(self.origin.id, comparison);
                     let is_outvoted = doubt == Doubt::Outvoted;
                     self.origin.set_outvoted(is_outvoted);
-                    // A damaged replica may win an election, and be asked for a copy before it resigns.
+                    // Block the snapshots of a damaged replica too, because it may win an election
+                    // and be asked for a snapshot before it resigns.
                     let is_damaged = doubt == Doubt::Damaged && comparison.has_readable_voter();
                     digests.set_suspect(is_outvoted || is_damaged);
                     self.findings.store().await;
@@ -328,7 +330,8 @@ pub(crate) async fn request(
     group: &GroupClient,
     deadline: Instant,
 ) -> Result<Comparison, OperationError> {
-    // The deadline allows for a large state, so first check that waiting is worthwhile.
+    // The deadline is long enough to digest a large state, so first check with a shorter one that
+    // the leader responds and supports comparisons.
     let origin = &group.origin;
     let progress_deadline = deadline.min(Instant::now() + origin.config.step_timeout);
     let leader = group.progress(progress_deadline).await?.leader;
@@ -343,7 +346,8 @@ pub(crate) async fn request(
         )));
     }
 
-    // Every group is compared eventually, which must not give each one a time series.
+    // Leave successful comparisons out of the request metrics, because every group is compared
+    // eventually and would get its own time series.
     let is_measured: fn(&[u8]) -> bool = |_| false;
     let (_, comparison) = group
         .request(method::COMPARE, &(), deadline, is_measured)

@@ -14,7 +14,7 @@ const STEADY: Duration = Duration::from_secs(10);
 /// How often the time for which a node is avoided can double.
 const STRIKES_MAX: u32 = 6;
 
-/// The facts about a node whose change makes rebalancing wait.
+/// A node's join state and zone. Rebalancing waits for a while after either changes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) has_joined: bool,

@@ -171,7 +171,7 @@ impl Peers {
         }
     }
 
-    /// Records that a move to `node` has succeeded, or has been given up through its fault.
+    /// Records that a replica move to `node` has succeeded, or has been given up because of `node`.
     pub(crate) fn record_move(&self, node: u64, has_succeeded: bool) {
         let boot = self.boot(node);
         let mut state = lock(&self.state);

@@ -109,7 +109,7 @@ impl Table {
             .any(|row| row.link != Link::Down && row.condition.down.contains(&node))
     }
 
-    /// Returns this table with every node counted as up that only this node cannot reach.
+    /// Returns this table with each node marked as up, unless a responding node reports it as down.
     pub(crate) fn seen_by_peers(mut self) -> Self {
         let hidden: Vec<u64> = self
             .rows
@@ -275,8 +275,8 @@ impl Table {
             .flat_map(|(&node, row)| row.condition.copies.iter().map(move |&copy| (node, copy)))
     }
 
-    /// Returns the most advanced stage and its bytes, among the stages of `group` that `counts`
-    /// accepts together with their node.
+    /// Returns the stage and the bytes of the most advanced copy of `group`. Only considers the
+    /// copies whose node and stage the predicate `counts` accepts.
     pub(crate) fn furthest_copy(
         &self,
         group: u64,

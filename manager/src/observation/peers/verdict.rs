@@ -2,7 +2,7 @@
 //! This module does no I/O.
 //!
 //! The status, the drain, removals and the planners all use this verdict, so they cannot disagree.
-//! Raft's own safety checks do not, because observations may be wrong.
+//! Raft's own safety checks do not use the verdict, because observations may be wrong.
 
 use serde::{Deserialize, Serialize};
 
@@ -69,8 +69,8 @@ pub struct GroupVerdict {
 }
 
 impl Table {
-    /// Returns the verdict on the group with the ID `group`, which has these `voters` and should have as
-    /// many.
+    /// Returns the verdict on the group with the ID `group` and these `voters`. The desired number
+    /// of voters is set to the number of `voters`.
     pub(crate) fn verdict(
         &self,
         group: u64,
@@ -175,7 +175,8 @@ impl GroupVerdict {
         self.can_elect(|voter| is_dependable(voter) && !is_lost(voter.node))
     }
 
-    /// Works like [`survives`](Self::survives), but also does without the voters that may not restart.
+    /// Works like [`survives`](Self::survives), but also counts the voters that may be unable to
+    /// restart as lost.
     pub(crate) fn survives_restarts(&self, is_lost: &dyn Fn(u64) -> bool) -> bool {
         let is_fragile = |node| {
             self.voters
@@ -185,7 +186,8 @@ impl GroupVerdict {
         self.survives(&|node| is_lost(node) || is_fragile(node))
     }
 
-    /// Returns a test for the voters that count towards a majority after another voter has failed.
+    /// Returns a predicate that selects the voters that count towards a majority after another
+    /// voter has failed.
     fn dependable(&self) -> impl Fn(&Voter) -> bool + Copy {
         let has_room = |voter: &Voter| voter.state < VoterState::Down && !voter.is_low_on_space;
         let is_any_low = self.voters.iter().any(|voter| voter.is_low_on_space);

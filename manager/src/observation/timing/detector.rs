@@ -38,7 +38,8 @@ impl Detector {
     /// Records that one interval has passed. `round_trip` is the link's own estimate, which rises
     /// before a slow response to a probe arrives.
     pub(super) fn tick(&mut self, round_trip: Option<Duration>) {
-        // A peer that has failed must not come back to life without a response.
+        // Ignore the estimate once the peer has failed, because a longer timeout would make the
+        // peer count as alive again without a response.
         if self.is_alive() {
             self.observe(round_trip.unwrap_or_default());
         }
@@ -47,9 +48,9 @@ impl Detector {
 
     /// Records a response that arrived `round_trip` after its probe was sent.
     pub(super) fn responded(&mut self, round_trip: Duration) {
-        // A probe that has waited out a partition or a pause says nothing about the path. One
-        // response can therefore only triple the timeout. On a path that really is slow, the next
-        // responses raise it further.
+        // Cap the sample, because a probe that was delayed by a partition or a pause does not
+        // measure the path. With the cap, one response can at most triple the timeout. On a path
+        // that really is slow, the next responses raise the timeout further.
         let round_trip = round_trip.min(self.timeout() / 2);
         self.silent_ticks = 0;
         self.round_trip -= self.round_trip / DECAY_DIVISOR;
@@ -77,7 +78,7 @@ impl Detector {
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        // Half an interval rounds the timeout to the nearest tick.
+        // Subtracting half an interval rounds the timeout to the nearest tick.
         self.silence() - self.interval() / 2 < self.timeout()
     }
 }

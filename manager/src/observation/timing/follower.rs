@@ -30,7 +30,8 @@ impl Tenure {
         match leader.role {
             Some(role) if leader.alive && role == (Role::Leader { vote }) => Self::Confirmed,
             Some(role) if leader.alive && role == (Role::Resigned { vote }) => Self::Over,
-            // The messages of a new leader arrive before its new role does.
+            // Wait for a timeout, because a new leader's messages arrive before its node reports
+            // the new role.
             Some(_) => Self::Until(heard + leader.timeout),
             None => Self::Until(heard + leader.timeout.max(fixed_timeout)),
         }
@@ -137,8 +138,8 @@ impl ElectionClock {
         Some(self.last)
     }
 
-    /// Returns the time from this node's vote until it knew the winner, in the last election that had
-    /// one.
+    /// Returns the time from this node's vote until it knew the winner, in the last election that
+    /// had a winner.
     pub(crate) const fn last(&self) -> Duration {
         self.last
     }

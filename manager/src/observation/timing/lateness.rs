@@ -77,7 +77,8 @@ impl Traffic {
         }
     }
 
-    /// Returns the load that a probe has met, whose response has just arrived.
+    /// Returns the load on the link while a probe was in flight. `self` holds the counters from
+    /// when the probe's response arrived.
     ///
     /// `probe` holds the counters from when the probe was sent, and `previous` those of the probe
     /// before it. Any data that was sent between the two may still have been in the path's queue.
@@ -196,8 +197,8 @@ impl Lateness {
     }
 
     /// Returns whether the peer is far from becoming slow. When all paths slow down together, no
-    /// peer is punctual by the time the first one is slow. That also holds if their own load delays
-    /// some of them.
+    /// peer is punctual by the time the first one is slow. That also holds if some of the paths are
+    /// delayed by their own traffic, because `delays` counts under any load.
     pub(super) const fn is_punctual(&self) -> bool {
         !self.is_slow && self.score < LATENESS_SLOW / 2 && self.delays < 2
     }

@@ -32,11 +32,12 @@ impl Follower {
 
     /// Returns whether the follower needs no heartbeat. The group's last activity was `idle_for` ago.
     fn is_settled(&self, led_for: Duration, idle_for: Duration) -> bool {
-        // The follower's return is reported as activity.
+        // An absent follower needs no heartbeat once it has stopped responding. Its return is
+        // reported as activity, which wakes the group.
         if !self.view.is_present() {
             return !self.responds(led_for);
         }
-        // A follower with fixed timing would start an election.
+        // A follower with fixed timing always needs heartbeats, or it would start an election.
         if self.view.role.is_none() {
             return false;
         }
@@ -199,7 +200,8 @@ impl<A: Clone + PartialEq> Leading<A> {
         } else {
             Some(due)
         };
-        // openraft never takes a transfer back, so a leader whose transfer has failed is useless.
+        // openraft never cancels a leadership transfer, so a leader whose transfer has failed can
+        // no longer serve.
         let transfer_failed = group.transferring_for.is_some_and(|time| time >= timeout);
         Plan {
             heartbeat,

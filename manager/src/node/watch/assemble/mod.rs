@@ -396,7 +396,8 @@ fn unfinished(groups: &[GroupView], meta: &MetaState) -> Vec<Problem> {
         problems.push(node_problem(node, format!("it is being removed; {remedy}")));
     }
 
-    // These groups tolerate fewer failures than their records suggest, and no move explains that.
+    // Report desired voters that are still learners although no running change explains it. Their
+    // groups tolerate fewer failures than their records suggest.
     let mut missing_votes = BTreeMap::<u64, usize>::new();
     for group in groups.iter().filter(|group| group.leader.is_some()) {
         for member in &group.members {

@@ -10,7 +10,7 @@ use crate::data::health::{SymptomKind, Vitals};
 use crate::node::watch::{GroupView, LinkStanding, Liveness, MemberView, NodeReport};
 use crate::observation::peers::{Link, Table, Trouble};
 
-/// Everything that the node with the status knows, apart from the reports.
+/// The observations of the node that builds the status, apart from the nodes' reports.
 #[derive(Default)]
 pub(crate) struct Observations {
     pub(crate) table: Table,
@@ -45,7 +45,8 @@ impl Observations {
 
         for &node in meta.nodes.keys() {
             let has_responded = reports.get(&node).is_some_and(Result::is_ok);
-            // A node that only this one cannot reach still counts for the others.
+            // A node that this node cannot reach still counts as alive if any node has a link to
+            // it.
             let is_linked = table
                 .links
                 .values()
@@ -69,7 +70,8 @@ impl Observations {
             replica.status.last_log_index.is_some() || replica.status.applied_index.is_some()
         });
         let has_leader = group.leader.is_some() && member.liveness != Liveness::Dead;
-        // A health report allows time for an election, which one instant of the metrics cannot.
+        // Without a leader, rely on the member's health report. It allows time for an election,
+        // which a single sample of the metrics cannot do.
         let is_serving = has_leader
             || replicas.is_empty()
             || vitals.is_some_and(|vitals| vitals.serves(&group.name));
