@@ -309,7 +309,7 @@ impl fmt::Debug for Trust {
 /// Operators may append each new CRL to the same file. The older CRLs in that file must not be
 /// used, and must not be reported as overdue.
 fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
-    // The number orders CRLs that were issued within the same second.
+    // The CRL number breaks ties between CRLs that were issued within the same second.
     lists.sort_by_key(|list| Reverse((list.this_update, list.number)));
     let mut newest: Vec<RevocationList> = Vec::new();
     for list in lists {

@@ -122,7 +122,7 @@ pub fn server_config_noting(
         .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(Arc::<CredentialStore>::clone(store));
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // A resumed session skips the check of the certificate, so there is nothing to resume.
+    // Disable resumption, because a resumed session skips the certificate check.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_tls13_tickets = 0;

@@ -19,14 +19,16 @@ use crate::plan::rank::Rank;
 use crate::requests::forward::reaches;
 use crate::{FactoryError, GroupName, RaftManager};
 
-/// The time that each replica first gets to begin its snapshot. The time doubles, so that neither a
-/// hung replica nor one that reports no progress prevents the copy.
+/// The initial timeout for each replica to begin its snapshot. It starts short so that a hung
+/// replica cannot block the copy. It doubles each round so that a replica that works but reports no
+/// progress can still finish.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The longest time that a replica gets to begin its snapshot.
 const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// How much longer a replica that has begun its snapshot may write nothing.
+/// How long a replica that has begun its snapshot may write nothing, as a multiple of the timeout
+/// for beginning it.
 const SAVING_FACTOR: u32 = 6;
 
 /// The error of [`RaftManager::copy_state`].
@@ -116,7 +118,7 @@ impl RaftManager {
         replicas: &'a [u64],
     ) -> BoxFuture<'a, Vec<(u64, Rank)>> {
         Box::pin(async move {
-            // A node that has just started has no reports yet.
+            // Fetch the peers' reports first, because a node that has just started has none yet.
             let linked: Vec<_> = replicas
                 .iter()
                 .copied()

@@ -96,7 +96,7 @@ impl RaftManager {
     fn balance_boxed(&self, deadline: Instant) -> BoxFuture<'_, Vec<GroupResult<LeaderMove>>> {
         Box::pin(async move {
             let groups = self.directory().all();
-            // An operator's request does not wait for the cluster to be calm.
+            // An operator has asked for this, so move leaders even while the cluster is changing.
             let may_move = || true;
             let balanced = self
                 .leaders()
@@ -134,7 +134,8 @@ impl RaftManager {
     /// started.
     pub async fn drain(&self, node: u64, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         if let Ok(membership) = self.membership() {
-            // A node that is not in the cluster may still lead groups that are outside it.
+            // Transfer leadership even if the drain cannot be recorded. A node that is not in the
+            // cluster may still lead groups that the cluster does not manage.
             let is_forced = true;
             drop(drain::record(&membership, node, is_forced, deadline).await);
         }
@@ -278,10 +279,11 @@ impl RaftManager {
     /// While the disk has less free space than
     /// [`disk_reserve_bytes`](crate::RaftManagerConfig::disk_reserve_bytes),
     /// [`check_space`](Self::check_space) fails on every node for the groups that cannot commit
-    /// without this node. Below half of the reserve, this node stops storing the entries of the other
-    /// groups, and catches up once it has space again. While an operation on the disk
-    /// exceeds [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready
-    /// and transfers its leaderships to other nodes.
+    /// without this node. If the free space falls below half of the reserve, this node stops
+    /// storing the entries of the groups that can commit without it, and catches up once it has
+    /// space again. While an operation on the disk exceeds
+    /// [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready and
+    /// transfers its leaderships to other nodes.
     pub fn watch_disk(&self, disk: &DiskWatch) {
         watch_disk(self.monitor(), disk);
     }

@@ -228,8 +228,8 @@ impl RaftManager {
     /// survive the loss of a zone with one more voter. The manager then decides which nodes vote.
     ///
     /// The call adds the node to a group with a [replication factor](crate::replication) only if
-    /// that group lacks a replica. The node gets its share of the other such groups in the
-    /// background.
+    /// that group lacks a replica. The node gets its share of the remaining groups with a
+    /// replication factor in the background.
     ///
     /// # Errors
     ///
@@ -238,8 +238,8 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped or the deadline passes, the cluster finishes the
-    /// [operation](crate::operations) by itself. Call again on any node to wait for it. A cluster
-    /// that does not record operations yet needs that call to resume the change.
+    /// [operation](crate::operations) by itself. Call again on any node to wait for it. If the
+    /// cluster does not record operations yet, the change resumes only when you call again.
     pub async fn add_node(
         &self,
         record: NodeRecord,
@@ -310,8 +310,8 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped, the role may or may not be recorded. It is safe to call again. A
-    /// cluster that records its [operations](crate::operations) makes the groups follow the record
-    /// by itself.
+    /// cluster that records its [operations](crate::operations) applies a recorded role to the
+    /// groups by itself.
     pub async fn place(
         &self,
         node: u64,

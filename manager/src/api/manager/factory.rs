@@ -58,9 +58,9 @@ pub trait GroupFactory: Send + Sync + 'static {
 
     /// Returns whether this release of the application runs the group `name`. Defaults to `true`.
     ///
-    /// Any other group is not opened and does not affect this node's readiness. Its data is kept
-    /// until the group is [deleted](crate::RaftManager::delete_group). Until then, this node counts
-    /// as down in that group.
+    /// A group for which this returns `false` is not opened and does not affect this node's
+    /// readiness. Its data is kept until the group is [deleted](crate::RaftManager::delete_group).
+    /// Until then, this node counts as down in that group.
     fn runs(&self, name: &GroupName) -> bool {
         let _ = name;
         true

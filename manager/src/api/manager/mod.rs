@@ -534,7 +534,7 @@ impl RaftManager {
                 local.remove(group);
             }
             local.stop_services();
-            // The gauges keep the values of this last report.
+            // Build one last health report, so that the gauges are left with their final values.
             drop(self.health());
             results
         })

@@ -29,7 +29,7 @@ impl RaftManager {
     /// | Replace | Until the old node has lost all of its votes | The old node keeps its roles. The new node is removed, unless it has joined. |
     /// | Rebuild | Always | The node gets its role back. A replica that is already deleted is copied from any leader. |
     /// | Drain | Always | The node may lead again. |
-    /// | Repair | Always | The nodes stay removed, and no further group is continued. |
+    /// | Repair | Never | The call is refused. |
     ///
     /// # Errors
     ///

@@ -13,8 +13,8 @@ use crate::data::error::ClusterError;
 use crate::{ChangeOptions, GroupName};
 
 impl RaftManager {
-    /// Reports which groups a [repair](Self::repair) would continue without their majority, and
-    /// which writes they may lose. This changes nothing.
+    /// Reports which groups a [repair](Self::repair) would force to continue without their
+    /// majority, and which writes they may lose. This changes nothing.
     ///
     /// # Errors
     ///
@@ -46,9 +46,9 @@ impl RaftManager {
         Box::pin(async move { repair::plan(&*self.membership()?, lost, backup, deadline).await })
     }
 
-    /// Permanently removes the `lost` nodes, and continues every group that has no majority without
-    /// them. All other groups keep serving. **This can lose acknowledged writes**, so show
-    /// [`plan_repair`](Self::plan_repair) to an operator first.
+    /// Permanently removes the `lost` nodes, and forces every group that needs them for a majority
+    /// to continue without them. All other groups keep serving. **This can lose acknowledged
+    /// writes**, so show [`plan_repair`](Self::plan_repair) to an operator first.
     ///
     /// A group continues from its most recent surviving log, or from `backup` if that is more recent.
     /// The file must stay on this node until the repair has ended. A group without any copy starts
@@ -59,8 +59,9 @@ impl RaftManager {
     /// that is down, until that node returns or is repaired too. It leaves a lost group alone if one
     /// of its replicas has failed; see [`repair_deleting`](Self::repair_deleting).
     ///
-    /// A repair cannot be cancelled. While it is in progress, another call on any node joins it, and
-    /// the first call's backup stays in use unless its node is lost too.
+    /// A repair cannot be cancelled. While it is in progress, another call on any node joins the
+    /// same repair. The first call's backup stays in use, unless the node that holds the backup is
+    /// lost too.
     ///
     /// The survivors refuse a lost node that returns. But if a majority of a group's voters returns,
     /// it serves the old group to any client that still reaches it.
@@ -86,9 +87,10 @@ impl RaftManager {
             .await
     }
 
-    /// Works like [`repair`](Self::repair), but may also delete and rebuild failed replicas, which can
-    /// have more recent writes than any other copy. `deletions` gives the node for each group, as the
-    /// plan has [announced](crate::recovery::GroupRecovery::failed) it.
+    /// Works like [`repair`](Self::repair), but may also delete and rebuild failed replicas, which
+    /// can have more recent writes than any other copy. For each group, `deletions` names the node
+    /// whose replica may be deleted, as the plan has
+    /// [announced](crate::recovery::GroupRecovery::failed) it.
     ///
     /// # Errors
     ///

@@ -15,8 +15,9 @@ impl RaftManager {
     /// **Writes that only the other voters hold are lost**, so start every node that can be started
     /// first. The decision lasts until the node has caught up, even if it restarts.
     ///
-    /// Returns once every group has decided how it proceeds, or at `deadline`. The call can be repeated
-    /// to see the current outcomes. It then gives up the voters that have disconnected since.
+    /// Returns once every group has decided how it proceeds, or at `deadline`. The call can be
+    /// repeated to see the current outcomes. A repeated call also gives up on the voters that have
+    /// disconnected in the meantime.
     ///
     /// # Errors
     ///

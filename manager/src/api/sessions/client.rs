@@ -190,7 +190,8 @@ where
     ) -> Result<Proposed<C>, RequestError> {
         let reservation = self.reserve()?;
         let command = command(reservation.id(), reservation.oldest());
-        // A caller that stops polling must not keep the session's window from advancing.
+        // Pass the sequence number to the proposal, which releases it when the group responds. A
+        // caller that stops polling then cannot keep the session's window from advancing.
         let options = RequestOptions::until(deadline).idempotent();
         let held = Some(reservation.number);
         self.target.propose(command, options, held).await

@@ -185,7 +185,8 @@ impl<R> SessionTable<R> {
     pub fn judge(&mut self, id: CommandId, log_index: u64) -> Delivery<&R> {
         let window = u64::from(self.limits.window);
         let Some(client) = self.clients.get_mut(&id.client) else {
-            // An evicted client last used the table after it opened its session.
+            // An evicted client has `opened < forgotten`, because it last used the table after it
+            // opened its session. Any other unknown client must be new.
             let never_seen = id.opened >= self.forgotten && id.sequence > 0;
             return if never_seen {
                 Delivery::Fresh

@@ -36,7 +36,8 @@ impl Controller {
         let mut pause = base_delay;
         let mut undone = None;
         while !cluster.stop.is_cancelled() {
-            // A call that has just changed a record is probably still at work, unless it was stopped.
+            // Delay the audit, because a call that has just changed a record is probably still
+            // updating the group. End the delay early if an operation is cancelled or fails.
             let delay = scan_interval(base_delay, cluster.meta.state().groups.len());
             let newly_undone = changes.wait_for(|state| last_undone(state) != undone);
             drop(timeout(delay, newly_undone).await);
@@ -72,7 +73,8 @@ impl Controller {
             let is_chosen = |node, _| !cluster.meta.state().operations.adds(node);
             let matched = match_record(cluster, &self.replicas, &name, &options, is_chosen).await;
             if let Err(error) = &matched {
-                // The cluster's status shows why the group is unavailable.
+                // Debug level is enough, because the cluster's status shows why the group is
+                // unavailable.
                 tracing::debug!(target: "quicraft::cluster", %error, "cannot check a group");
             }
             Ok(matched.is_ok())
@@ -87,7 +89,9 @@ impl Controller {
     fn due_groups(&self, state: &MetaState) -> Vec<GroupName> {
         let mut due = Vec::new();
         for (name, record) in &state.groups {
-            // Without recorded operations, a difference may be a step of a call on another node.
+            // If the cluster does not record operations, audit only the groups whose voters the
+            // planner chooses. In other groups, a difference may be an intermediate step of a call
+            // on another node.
             let is_placed =
                 state.replication_factor(name).is_some() || state.spread_settings(name).is_some();
             let is_audited = is_placed || state.records_operations();
@@ -107,7 +111,8 @@ impl Controller {
     }
 
     /// Returns whether the local replica shows that a group has its recorded members, which saves a
-    /// request. A replica that has a leader learns of every change.
+    /// request. The local view is reliable only if the replica has a leader, because it then learns
+    /// of every change.
     fn matches_here(&self, name: &GroupName, record: &GroupRecord) -> bool {
         let Ok(group) = self.cluster.local.operations(name) else {
             return false;

@@ -1,7 +1,8 @@
 //! Evens out the leaders once the cluster has stopped changing.
 //!
-//! Leaders move only after a change to the cluster or its links, and until every voter has had its
-//! share. An operator's own transfer therefore stays in effect for as long as nothing else happens.
+//! Leaders move only after a change to the cluster or its links, and only until every voter leads
+//! its share of the groups. An operator's own transfer therefore stays in effect for as long as
+//! nothing else happens.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -88,11 +89,12 @@ impl Controller {
         }
     }
 
-    /// Balances the leaders of all groups except `meta`. Returns whether they were already even,
-    /// over all voters.
+    /// Balances the leaders of all groups except `meta`. Returns whether every voter was able to
+    /// lead and the leaders were already evenly spread.
     ///
-    /// No leader moves unless the cluster still `is_calm`. A node that has just returned has the whole
-    /// log within a moment, but needs a few seconds to find out that it is behind in applying it.
+    /// No leader moves unless the cluster still `is_calm`. This matters because a node that has
+    /// just returned receives the whole log almost immediately, but needs a few seconds to detect
+    /// that it is behind in applying the log.
     async fn balance(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) -> bool {
         let directory = &self.cluster.directory;
         let deadline = Instant::now() + PAUSE_MAX;

@@ -33,7 +33,8 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    /// Works whenever this node leads the meta group. Runs until the cluster stops.
+    /// Runs the controller's tasks whenever this node leads the meta group. Runs until the cluster
+    /// stops.
     pub(super) async fn run(self, meta: Arc<dyn MetaGroup>) {
         let cluster = &self.cluster;
         let mut gauges = StateGauges::new();
@@ -46,7 +47,8 @@ impl Controller {
                 let state = cluster.meta.state();
                 gauges.update(&state, &cluster.progress);
                 if state.replication.is_some() {
-                    // A follower observes too, so that a new leader knows how long a node has been down.
+                    // Update the peer observations on followers too, so that a new leader knows how
+                    // long a node has been down.
                     drop(cluster.peers().table());
                 }
                 drop(state);

@@ -12,8 +12,8 @@ use crate::cluster::ChangeOptions;
 use crate::data::health::limits::PROBE_INTERVAL;
 use crate::data::operations::{Intent, Operation};
 
-/// How long no node may report that it carries out an operation before this node does. A wrong guess
-/// only makes two nodes ask for the same steps.
+/// This node takes over an operation once no node has reported working on it for this long. A
+/// premature takeover is harmless, because two nodes then only request the same steps.
 const TAKEOVER_AFTER: Duration = PROBE_INTERVAL.saturating_mul(4);
 
 impl Controller {
@@ -72,7 +72,8 @@ impl Controller {
         let Operation { id, intent, .. } = operation;
         let cluster = &self.cluster;
         let node = cluster.me();
-        // Some stuck groups must not keep the others waiting, but a snapshot may take very long.
+        // Limit each attempt, so that stuck groups do not block the other groups. A rebuild gets
+        // the maximum timeout, because its snapshot may take very long.
         let timeout = match intent {
             Intent::Rebuild { .. } => WAIT_MAX,
             _ => cluster.config().change_timeout,
@@ -88,7 +89,8 @@ impl Controller {
             tracing::info!(
                 target: "quicraft::cluster", node, %error, "operation {id} ({intent}) is not done"
             );
-            // Keep the operation attended and its problem visible until the next attempt.
+            // Until the next attempt, keep reporting that this node works on the operation, and
+            // keep its error visible.
             let _reported = cluster.peers().carry_out(id);
             cluster.peers().set_progress(id, error.to_string());
             sleep(TAKEOVER_AFTER).await;

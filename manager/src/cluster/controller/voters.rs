@@ -1,6 +1,6 @@
-//! Records the changes that the voter planner proposes, and makes the groups follow. Each group has
-//! a task of its own, so a slow copy holds up no other group. The steps of moves that become due
-//! together share one command in the meta group.
+//! Records the changes that the voter planner proposes, and applies them to the groups. Each group
+//! has a task of its own, so a slow copy holds up no other group. The steps of moves that become
+//! due together share one command in the meta group.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ struct Work {
     attempts: JoinSet<Attempt>,
     /// The groups that have an attempt running.
     busy: BTreeSet<GroupName>,
-    /// The groups without a factor whose latest attempt has failed.
+    /// The groups without a replication factor whose latest attempt has failed.
     unmatched: BTreeSet<GroupName>,
     /// The groups whose latest attempt at a move has found no leader.
     leaderless: BTreeSet<GroupName>,
@@ -73,7 +73,7 @@ impl Controller {
         let places_voters =
             changes.wait_for(|state| state.replication.is_some() || state.zones.is_some());
         drop(places_voters.await);
-        // Resuming the moves of an outdated state would undo newer ones.
+        // Wait for an up-to-date state, because resuming outdated moves would undo newer moves.
         while cluster.current_state(cluster.ask_deadline()).await.is_err() {
             cluster.pause().await;
         }
@@ -171,8 +171,8 @@ impl Controller {
         self.planner.plan(state, table, None).await
     }
 
-    /// Starts attempts for the groups without a factor: first for those that have new `commands`,
-    /// and then for those that have yet to follow earlier ones.
+    /// Starts attempts for the groups without a replication factor: first for the groups that have
+    /// new `commands`, and then for the groups whose latest attempt has failed.
     fn assign(&self, work: &mut Work, commands: BTreeMap<GroupName, Vec<MetaCommand>>) {
         let unmatched = work
             .unmatched
@@ -207,7 +207,8 @@ impl Controller {
                 continue;
             }
             let mut commands = Vec::new();
-            // The move ends without effect once its node is recorded as a voter again.
+            // If the group needs the departing node after all, record that node as a voter again.
+            // The move then ends without effect.
             if let Some(node) = schedule::needed_again(&state, &table, group) {
                 commands.push(MetaCommand::Place {
                     node,
@@ -238,7 +239,8 @@ impl Controller {
             let changed = async {
                 for command in commands {
                     if let MetaCommand::Zones(ZoneCommand::Assign { node, role, .. }) = command {
-                        // A standby keeps its replica until it has really lost its vote.
+                        // Make the group match its record before releasing a standby, because the
+                        // standby must keep its replica until it has actually lost its vote.
                         if role == SpreadRole::Released {
                             follow().await?;
                         }
@@ -271,7 +273,7 @@ impl Controller {
         }
     }
 
-    /// Returns the step of a move that follows an attempt, if there is one.
+    /// Handles the result of an attempt. Returns the next step of the group's move, if any.
     fn conclude(
         &self,
         work: &mut Work,
@@ -362,7 +364,8 @@ impl Controller {
 
 impl Work {
     /// Records the `progress` of the new replica on the node `to`, and returns how long it has been
-    /// stalled. A group without a leader makes no progress through no fault of that node.
+    /// stalled. No stall is reported while the group has no leader, because the node `to` is not at
+    /// fault then.
     fn stall(
         &mut self,
         group: &GroupName,

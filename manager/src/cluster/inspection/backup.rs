@@ -66,7 +66,8 @@ pub(crate) fn write_backup<'a>(
         for (name, record) in groups {
             let written = match snapshot(cluster, name, record, limit, is_partial).await {
                 Ok(snapshot) => writer.group(snapshot, &mut progress).await,
-                // The meta group's snapshot may still list the group. It is then restored empty.
+                // Skip a group that was deleted during the backup. If the meta group's snapshot
+                // still lists the group, the group is restored empty.
                 Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
                 Err(BackupError::Group { group, reason })
                     if is_partial && Some(name) != state.meta.as_ref() =>
@@ -123,7 +124,8 @@ async fn snapshot(
         .filter(|&&voter| !table.is_up(voter) && table.is_reported_down(voter))
         .count();
     let is_majority_down = down * 2 > record.voters.len();
-    // Each member would wait for a leader first, and many groups may be in the same situation.
+    // Fail immediately. Otherwise each member would first wait for a leader, and that delay could
+    // repeat for many groups.
     if is_partial && is_majority_down {
         return Err(BackupError::Group {
             group: name.clone(),

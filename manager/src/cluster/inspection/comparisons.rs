@@ -31,15 +31,15 @@ pub(in crate::cluster) async fn compare_periodically(local: Arc<LocalGroups>) {
         sleep(pause).await;
         pause *= 2;
         sleep(local.findings.take_spent() * PAUSE_FACTOR).await;
-        // Every second round prefers the replicas that are in doubt. A wrong verdict then ends soon,
-        // and a correct verdict does not displace the other groups.
+        // Every second round prefers the replicas that are in doubt. A wrong verdict is then
+        // corrected soon, but a replica that really differs cannot starve the other groups.
         rechecks = !rechecks;
         let Some((id, group)) = next_group(&local, rechecks) else {
             continue;
         };
         local.findings.record_attempt(id);
         if let Err(error) = compare::request(&group, Instant::now() + TIMEOUT).await {
-            // The health report shows why the group cannot serve.
+            // Debug level is enough, because the health report shows why the group cannot serve.
             tracing::debug!(target: "quicraft::cluster", %error, "cannot compare replicas");
         }
     }

@@ -50,7 +50,8 @@ pub(crate) enum Request {
     },
     /// Reads the next bytes of an open snapshot. The snapshot is closed after its last byte.
     Read { token: u64 },
-    /// Like `Open`, but for whatever the node has applied. Since protocol version 6.
+    /// Like `Open`, but the snapshot holds whatever the node has applied, which may be outdated.
+    /// Since protocol version 6.
     OpenLocal {
         token: u64,
         group: GroupName,
@@ -197,7 +198,8 @@ async fn open_with(
     }
 
     let chunks = stream::try_unfold((handle.clone(), 0), move |(handle, offset)| async move {
-        // Waiting for longer than the copy has taken so far would cost more than starting again.
+        // Retry a read for at most as long as the copy has taken so far. Waiting longer would cost
+        // more than starting again.
         let chunk = read(&handle, node, token, offset, began.elapsed())
             .await
             .map_err(|error| io::Error::other(format!("node {node}: {error}")))?;
@@ -349,7 +351,8 @@ impl Exports {
         open.insert(key, Arc::new(export));
         debug_assert!(open.len() <= EXPORTS_MAX, "too many snapshots are open");
 
-        // An open snapshot file occupies disk space even after it has been replaced.
+        // Close the snapshot once it is idle, because an open snapshot file occupies disk space
+        // even after it has been replaced.
         let exports = Arc::downgrade(self);
         let close_when_idle = async move {
             loop {

@@ -1,6 +1,7 @@
 //! Distinguishes a peer that refuses this node, or is refused by it, from one that is dead.
 //!
-//! An operator who takes running peers for dead might recover the cluster from a single node.
+//! An operator who mistakes running peers for dead ones might recover the cluster from a single
+//! node.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(in crate::cluster) enum LinkRefusal {
     Code(CloseCode),
     /// The peer refuses this node, because this node runs on an old copy of its data.
     ThisNodeIsStale,
-    /// One of the two nodes rejects the other's certificate. The label of the problem is only shown.
+    /// One of the two nodes rejects the other's certificate. The label describes the problem, and
+    /// is used only for display.
     Certificate(&'static str),
 }
 
@@ -66,7 +68,8 @@ impl Cluster {
         let reason = LinkRefusal::of_handshake(&refusal);
 
         let is_recent = if reason.is_about_restore() {
-            // A stale node stops dialling. If this node is the stale one, the peer is not to blame.
+            // This refusal does not expire, because a stale node stops dialling. Ignore it if this
+            // node is the stale one, because the peer is not at fault then.
             !refusal.by_peer
         } else {
             refusal.at.elapsed() < REFUSAL_AGE_MAX

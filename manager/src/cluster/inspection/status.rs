@@ -83,7 +83,7 @@ impl Cluster {
         })
     }
 
-    /// Returns the end of the last link to `peer`, if the peer closed it in order to stop.
+    /// Returns how the last link to `peer` was closed, if the peer closed it to shut down.
     fn shutdown_of(&self, peer: u64) -> Option<LastClose> {
         let status = self.transport().peer(NodeId::new(peer).ok()?).status();
         if status.state == LinkState::Up {

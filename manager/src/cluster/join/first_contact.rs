@@ -16,11 +16,13 @@ use crate::node::monitor::other_cluster;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Waits until it is known whether most members belong to another cluster, or until each running
-/// member must have dialled this node. If most of them do, the node refuses even its first request.
+/// member must have dialled this node. If most members belong to another cluster, this node refuses
+/// even its first request.
 pub(super) async fn wait(cluster: &Cluster) {
     let transport = cluster.transport();
     let config = transport.config();
-    // A peer's dial may have begun just before this node started, so that only the next one succeeds.
+    // Allow time for two dials. A peer's first dial may have begun just before this node started,
+    // in which case only the second dial succeeds.
     let redial = 2 * config.dial_limit + config.dial_backoff_max;
     let deadline = Instant::now() + redial.min(WAIT_MAX);
     while other_cluster::update(&cluster.local, &cluster.progress).is_none()

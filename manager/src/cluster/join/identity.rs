@@ -78,7 +78,9 @@ pub(super) fn decide(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError
             theirs: theirs.clone(),
             ours: disk.configured.clone(),
         };
-        // New nodes may have different lists if they join a cluster whose members are silent for now.
+        // Unless the bootstrap is forced, fail only once every peer has reported that it is empty.
+        // New nodes may have different member lists if they are joining an existing cluster whose
+        // members have not responded yet.
         if waits.is_empty() || disk.force_found {
             return Err(error);
         }
@@ -159,7 +161,7 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
                 });
             }
             // A node stores the cluster ID before it registers, and part of the meta group's log
-            // before it becomes a member.
+            // before it becomes a member. If that data is missing, the node has lost its disk.
             Some(NodeStanding::Joining) if *seated && disk.uid == 0 => return lost(uid),
             Some(NodeStanding::Member) if *seated => return lost(uid),
             Some(NodeStanding::Joining | NodeStanding::Member) => {

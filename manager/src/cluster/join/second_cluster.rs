@@ -2,7 +2,8 @@
 //!
 //! A node whose only configured member is itself has no peer to ask before it bootstraps. If its
 //! first cluster has grown, the other members still dial it, with the first cluster's ID. The node
-//! then stops, and stores the finding, because those peers back off for minutes after a refusal.
+//! then stops. It also records the reason on disk, because those peers back off for minutes after a
+//! refusal and might not dial it soon after a restart.
 //!
 //! A peer with a wrong address looks the same, and must not be able to take a cluster down. A
 //! cluster that has ever had a second node is therefore never stopped. A cluster that has stored
@@ -90,7 +91,7 @@ pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>) {
 }
 
 async fn has_had_another_node(cluster: &Cluster) -> bool {
-    // The applied state may predate the other nodes.
+    // Read the current state, because the applied state may be from before other nodes joined.
     loop {
         match cluster.current_state(cluster.ask_deadline()).await {
             Ok(state) => return state.nodes.keys().any(|&node| node != cluster.me()),
@@ -105,7 +106,7 @@ fn has_data(cluster: &Cluster) -> bool {
     let mut own = groups
         .iter()
         .filter(|group| *group.name() != cluster.meta_name);
-    // After a restart, the groups that hold the data may not be open yet.
+    // After a restart, assume that there is data, because its groups may not be open yet.
     cluster.transport().epoch() > 1
         || own.any(|group| group.status().last_log_index > Some(EMPTY_LOG_END))
 }

@@ -92,11 +92,13 @@ impl Formation {
     /// Proposes the bootstrap command, and returns whether it was recorded.
     async fn record_bootstrap(&self, group: &dyn MetaGroup) -> bool {
         let cluster = &self.cluster;
-        // The first command of every group is then applied under the members' release.
+        // Offer the release before the bootstrap, so that the first command of every group is
+        // applied under the members' release.
         if !releases::offer(cluster).await {
             return false;
         }
-        // After a failure, the factors are recorded later, and the meta group then sheds voters.
+        // Ignore a failure. The replication factors are then recorded later, and the meta group
+        // demotes its surplus voters at that point.
         drop(factors::declare(cluster).await);
 
         let meta_name = &cluster.meta_name;

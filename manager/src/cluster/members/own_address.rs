@@ -94,7 +94,8 @@ impl FormerAddresses {
     }
 
     /// Returns whether this node has started at a new address, and its configuration lists no peer
-    /// where the stored cluster state does. The state must be from before this start.
+    /// at the address that the stored cluster state has for that peer. The state must be from
+    /// before this start.
     fn has_left_stored_peers(&self, cluster: &Cluster) -> bool {
         let (Some(before), Some(now)) = (&self.own, cluster.spec.own()) else {
             return false;

@@ -1,7 +1,8 @@
 //! Finds members whose addresses are outdated or wrong.
 //!
-//! Two nodes that have both restarted at new addresses cannot dial each other until their names are
-//! current. Each has a link to a third node, so it asks that node where the other one is.
+//! Two nodes that have both restarted at new addresses cannot dial each other until their DNS names
+//! resolve to the new addresses. Each has a link to a third node, so it asks that node where the
+//! other one is.
 //!
 //! A member with a wrong address still has all its links, because it dials its peers itself. Only a dial
 //! to that address shows that nobody could reach it.
@@ -39,7 +40,7 @@ const NAME_PATIENCE: Duration = Duration::from_secs(70);
 /// Returns the address at which this node has a link to `node`, as the response to another node's search.
 pub(crate) fn whereabouts(transport: &TransportHandle, node: u64) -> Option<String> {
     let id = NodeId::new(node).ok()?;
-    // Asking for an unknown peer would create its state.
+    // Check the roster first, because `peer` would allocate state for an unknown node.
     let member = transport.roster().get(id)?.node;
     let status = transport.peer(member).status();
     if status.state != LinkState::Up {
@@ -64,7 +65,7 @@ fn peers(cluster: &Cluster) -> Vec<(Peer, NodeRecord)> {
     peers
 }
 
-/// Asks other nodes for the addresses of the members that only they reach.
+/// Asks other nodes for the addresses of the members to which this node has no link.
 #[expect(clippy::infinite_loop, reason = "the task ends with the cluster")]
 pub(in crate::cluster) async fn search(cluster: Arc<Cluster>) {
     loop {
@@ -104,7 +105,8 @@ async fn search_for(cluster: &Cluster, peer: Peer) {
     }
 }
 
-/// The checks of one member's recorded addresses, for as long as it runs as one process.
+/// The result of checking one member's recorded addresses. It is discarded when the member restarts
+/// or its addresses change.
 #[derive(Debug)]
 struct Check {
     boot: Option<u128>,

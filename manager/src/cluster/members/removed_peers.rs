@@ -16,7 +16,7 @@ use crate::data::meta::{MetaState, NodeStanding};
 /// are removed later. Call this before any node is added to the roster.
 pub(in crate::cluster) fn ban(cluster: Arc<Cluster>) -> impl Future<Output = ()> {
     let transport = cluster.transport();
-    // The meta group's log repairs a file that is missing or damaged.
+    // Ignore a missing or damaged file, because it is rebuilt from the meta group's log.
     let text = transport.kept(REMOVED).ok().flatten().unwrap_or_default();
     let mut stored = parse(&text, transport.cluster_uid());
     ban_all(&cluster, stored.iter().copied());

@@ -11,7 +11,8 @@
 //!   linearizable read has confirmed that the cluster does not have it.
 //!
 //! A node that has no link to the leader of the meta group also admits its configured members, and
-//! the nodes that its known peers list. It never admits a node on that node's own word.
+//! the nodes that its known peers list. It never admits a node only because that node claims to be
+//! a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -161,7 +162,8 @@ impl RosterSync {
         let is_unlisted = |node: &NodeId| {
             node.get() != cluster.me() && !cluster.meta.state().nodes.contains_key(&node.get())
         };
-        // A node that is added to the roster during the read may be newer than the read.
+        // Collect the candidates before the read. A node that is added to the roster during the
+        // read may have joined too recently to be in the result.
         let unlisted: Vec<_> = roster.members().into_iter().filter(is_unlisted).collect();
         if unlisted.is_empty() && self.confirmed.load(Ordering::Acquire) {
             return true;

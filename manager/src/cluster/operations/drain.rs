@@ -1,5 +1,6 @@
 //! Records that a node is drained, and ends the drain once the node has restarted. While the drain
-//! lasts, the table ranks the node last as a leader, and the node gives up any group that elects it.
+//! lasts, the node is the last choice for a leader, and it transfers the leadership of any group
+//! that elects it.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,8 @@ pub(crate) fn record(
             return Err(MetaRefusal::Standing { node, standing }.into());
         }
 
-        // The drain names the process, which only a link reveals.
+        // Contact the node first. The drain records the node's boot ID, which is known only from a
+        // link.
         cluster
             .monitor
             .refresh([node], halfway_to(options.deadline))
@@ -62,8 +64,9 @@ pub(crate) fn record(
     })
 }
 
-/// Withdraws a drain that another operation has overtaken since the state `before`, if its check now
-/// fails. Since protocol version 8, the log does not record such a drain in the first place.
+/// Repeats a drain's check if another operation began between the state `before` and the drain, and
+/// cancels the drain if the check now fails. Since protocol version 8, the meta group does not
+/// record such a drain in the first place.
 async fn check_again(
     change: &Change<'_>,
     before: &MetaState,
@@ -123,8 +126,9 @@ pub(super) fn check<'a>(
     })
 }
 
-/// Returns the nodes that are drained. The end of a drain is recorded a moment after the restart,
-/// but the next drain may come sooner.
+/// Returns the nodes that are being drained and have not restarted yet. This compares boot IDs,
+/// because the next drain may begin after a restart but before the end of the previous drain is
+/// recorded.
 fn drained(cluster: &Cluster, state: &MetaState) -> BTreeSet<u64> {
     state
         .operations
@@ -145,13 +149,15 @@ fn boot_of(cluster: &Cluster, node: u64) -> u64 {
     cluster.peers().boot(node).unwrap_or(0) as u64
 }
 
-/// Waits until the node runs as another process than `boot`, or until its drain has ended.
+/// Waits until the node has restarted with a boot ID other than `boot`, or until its drain has
+/// ended.
 pub(super) async fn await_restart(change: &Change<'_>, boot: u64) -> Result<(), ClusterError> {
     let cluster = change.cluster;
     let node = change.node;
     let has_restarted = || cluster.peers().table().is_up(node) && boot_of(cluster, node) != boot;
     while change.stage().is_some() {
-        // The link may belong to a process that had died before the drain began.
+        // Probe the node to confirm the restart, because the link may belong to a process that had
+        // died before the drain began.
         if has_restarted() {
             cluster
                 .monitor

@@ -77,7 +77,8 @@ pub(crate) fn create_family<'a>(
     Box::pin(async move {
         let names: Vec<_> = family.groups().collect();
         let started = Instant::now();
-        // The meta group's leader may not have this family in its settings.
+        // Record the replication factors from this node, because the meta group's leader may not
+        // have this family in its settings.
         if cluster.spec.replication.contains_key(family.name()) {
             factors::declare(cluster).await?;
         }
@@ -107,8 +108,8 @@ pub(crate) fn create_family<'a>(
             if !is_recorded {
                 let mut commands: Vec<_> =
                     groups.into_iter().map(MetaCommand::CreateGroup).collect();
-                // The last group comes first, because its number tells other nodes how many there
-                // are.
+                // Create the last group first, because other nodes derive the size of the family
+                // from its shard number.
                 let last = commands.pop();
                 if let Some(last) = last {
                     record_all(cluster, vec![last], deadline).await?;
@@ -164,7 +165,8 @@ pub(crate) fn delete<'a>(
                 .into_iter()
                 .map(|(group, id)| MetaCommand::RemoveGroup { group, id })
                 .collect();
-            // The last group goes last, because its number tells other nodes how many there are.
+            // Delete the last group last, because other nodes derive the size of the family from
+            // its shard number.
             let last = commands.pop();
             record_all(cluster, commands, deadline).await?;
             if let Some(last) = last {
@@ -172,7 +174,8 @@ pub(crate) fn delete<'a>(
             }
         }
 
-        // The caller's next operation may check the local state.
+        // Wait until the deletion is applied locally, because the caller's next operation may check
+        // the local state.
         cluster.current_state(deadline).await?;
         Ok(count)
     })

@@ -14,7 +14,8 @@ pub(in crate::cluster) fn refusal(cluster: &Cluster, node: u64) -> Option<Cluste
     let reason = cluster.refusal_of(node)?;
     let status = cluster.transport().peer(NodeId::new(node).ok()?).status();
     let is_by_peer = status.last_refusal.is_some_and(|refusal| refusal.by_peer);
-    // This node may have refused it only because it dialled before it was added.
+    // Ignore this node's own refusal, because the joining node may have dialled before it was
+    // added.
     if reason == LinkRefusal::Code(CloseCode::NotMember) && !is_by_peer {
         return None;
     }

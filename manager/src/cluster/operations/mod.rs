@@ -65,7 +65,8 @@ fn progress(cluster: &Cluster, state: &MetaState, table: &Table, operation: &Ope
         }
         (_, Some("")) => "it is starting".to_owned(),
         (_, Some(progress)) => progress.to_owned(),
-        // An addition spends most of its time here, also between two attempts.
+        // An addition spends most of its time waiting for the node to register, so report that even
+        // between two attempts.
         (intent, None) => match intent.added().filter(is_awaited) {
             Some(node) => joining::obstacle(cluster, node),
             None => "the leader of the meta group is about to take it over".to_owned(),
@@ -82,7 +83,8 @@ pub(crate) fn cancel(
     Box::pin(async move {
         let state = cluster.current_state(deadline).await?;
         if let Some(operation) = state.operations.get(id) {
-            // Before protocol version 8, the log would accept the cancellation of a repair.
+            // Check here too, because before protocol version 8 the meta group would accept the
+            // cancellation of a repair.
             state.check_cancellation(operation)?;
             let end = MetaCommand::Operation(OperationCommand::End {
                 id,

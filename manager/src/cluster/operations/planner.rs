@@ -91,7 +91,8 @@ impl Planner {
             .map(|(name, _)| name.clone())
             .collect();
 
-        // A later call then leaves out the moves for which no disk has room.
+        // Fetch the sizes in the background, so that a later call can leave out the moves for which
+        // no disk has room.
         if !planned.is_empty() && self.are_sizes_outdated() {
             lock(&self.sizes).fetched = Some(Instant::now());
             let this = Arc::clone(self);

@@ -70,7 +70,8 @@ pub(crate) async fn rebuild(
     supervise(cluster, change.operation, carry_out(change, &intent)).await
 }
 
-/// Withdraws the verdict on a group's only voter, which no comparison could do.
+/// Accepts the replica of a group's only voter as correct, so that it no longer counts as outvoted.
+/// No comparison could clear that verdict.
 async fn keep(
     cluster: &Cluster,
     group: &GroupName,
@@ -103,7 +104,7 @@ async fn keep(
         .request::<()>(method::TRUST, &node, step_deadline, is_measured)
         .await
         .map_err(|error| not_rebuilt(group, node, error))?;
-    // This only ends the health report sooner than the next comparison in the background would.
+    // Compare now, only so that the health report clears before the next background comparison.
     drop(compare::request(&client, deadline).await);
     Ok(())
 }
@@ -187,7 +188,8 @@ async fn accept(
     let patience = deadline.min(cluster.ask_deadline());
     let source = loop {
         let mut table = cluster.monitor.refresh(members.clone(), deadline).await;
-        // This node may have no replica, and older nodes report only that they are outvoted.
+        // Add the comparison's result to the table, because this node may have no replica, and
+        // older nodes report only that they are outvoted.
         if let Some(compared) = &compared {
             table.add_comparison(client.id().get(), compared);
         }
@@ -242,13 +244,15 @@ fn role_after_rebuild(
     })?;
     match state.role_in(group, node) {
         Some(role) => Ok(role),
-        // Without a record, this call is also how an interrupted rebuild gets its node back.
+        // If the cluster does not record operations, an interrupted rebuild may have left the node
+        // without a role. Repeating the call then adds the node back as a voter.
         None if !state.records_operations() => Ok(GroupRole::Voter),
         None => Err(refused("the node has no replica of that group")),
     }
 }
 
-/// Returns whether the replica on `node` holds a [history](crate::plan::history) that its group has left.
+/// Returns whether the replica on `node` holds a [history](crate::plan::history) that its group has
+/// abandoned.
 async fn is_contradicted(cluster: &Cluster, group: &GroupName, id: GroupId, node: u64) -> bool {
     match NodeId::new(node) {
         Ok(peer) if node != cluster.me() => {
@@ -560,7 +564,7 @@ impl Rebuild<'_> {
         let deadline = self.change.options.deadline;
         self.change
             .report(format_args!("node {} is taking a snapshot", self.source));
-        // An empty replica cannot catch up from a log that lacks its first entries.
+        // Purge the start of the log, so that the empty replica can catch up only from a snapshot.
         for action in [GroupAction::Snapshot, GroupAction::Purge { upto: 1 }] {
             let nodes = Some([self.source].into());
             broadcast::act(cluster, nodes, only(self.group.name()), action, deadline).await;
@@ -586,13 +590,15 @@ impl Rebuild<'_> {
             }
             attempts += 1;
         };
-        // In another term, another leader may have sent the copy, so it is made again.
+        // If the copy differs and the term has changed, another leader may have sent the copy, so
+        // start again.
         if matches!(likeness, Likeness::Different(_)) && self.term != Some(term) {
             return Ok(Some(Stage::Begun));
         }
 
         self.change.settle_now(|group, _| *group == name).await?;
-        // The new vote may decide which of the other replicas are outvoted.
+        // Compare again, because the rebuilt replica's vote may decide which of the other replicas
+        // are outvoted.
         if compared
             .as_ref()
             .is_some_and(|compared| !compared.is_match())

@@ -58,9 +58,10 @@ impl Change<'_> {
         }
     }
 
-    /// Waits until the controller has given another replica to every group with a factor that would
-    /// lack one without this node, as far as the remaining nodes allow. A node that is down waits
-    /// only for the moves that are possible, because its vote is worth nothing.
+    /// Waits until the controller has given another replica to every group that would fall below
+    /// its replication factor without this node, as far as the remaining nodes allow. If the node
+    /// is down, this waits only for the moves that are possible, because the node cannot vote
+    /// anyway.
     pub(in crate::cluster) async fn evacuate(&self, planner: &Planner) -> Result<(), ClusterError> {
         let cluster = self.cluster;
         let node = self.node;
@@ -120,8 +121,9 @@ impl Change<'_> {
         }
     }
 
-    /// Gives the node's votes in the groups without a factor to other nodes, as far as the planner
-    /// finds any. The meta group's leader may run an older release, so this does not wait for it.
+    /// Gives the node's votes in the groups without a replication factor to other nodes, as far as
+    /// the planner finds any. This does not leave the work to the meta group's leader, because that
+    /// leader may run an older release.
     pub(in crate::cluster) async fn add_substitutes(
         &self,
         planner: &Planner,
@@ -130,7 +132,7 @@ impl Change<'_> {
         self.report(format_args!("other nodes are taking over its votes"));
         loop {
             match self.try_substitutes(planner).await {
-                // A substitute may have failed, and is then left out by the next attempt.
+                // Retry, because a substitute may have failed. The next attempt leaves it out.
                 Err(_) if Instant::now() < self.options.deadline => self.cluster.pause().await,
                 result => return result,
             }

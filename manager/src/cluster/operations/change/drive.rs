@@ -351,7 +351,8 @@ impl<'a> Change<'a> {
             let state = self.await_bootstrap(group).await?;
             let goal = goal(&state, self.node, target, group);
             let removed_from = removed_from(&state, self.node, group);
-            // The next change would have to copy a state that is still in use.
+            // Release the state now. While it is in use, the next meta command would have to clone
+            // it.
             drop(state);
             let next = match goal {
                 Some(goal) => self.step(group, goal, target).await,
@@ -415,7 +416,8 @@ impl<'a> Change<'a> {
         goal: GroupGoal,
         target: Target,
     ) -> Result<Next, OperationError> {
-        // A repair leaves the other survivors of a group following a leader that is lost.
+        // During a repair, do not rely on the local replica to find the leader. The other survivors
+        // of a repaired group still follow a leader that is lost.
         let is_repairing = self.cluster.meta.state().operations.repair().is_some();
         let client = if is_repairing {
             self.cluster.directory.placed(group)?
@@ -442,8 +444,8 @@ impl<'a> Change<'a> {
             }
             match ChangeStep::of(&next.step) {
                 None => request = StepRequest::Nothing,
-                // If the learner caught up now, it would be promoted without the choice above, and
-                // without notice to the observer.
+                // Send no request yet. If the learner caught up in the meantime, the leader would
+                // promote it without the call to `way` above, and without notice to the observer.
                 Some(ChangeStep::AwaitLag) => return Ok(self.await_lag(group).await),
                 Some(step) => self.step_starting(Some(group), step).await,
             }
@@ -567,8 +569,9 @@ impl<'a> Change<'a> {
     async fn notify_removed(&self, group: &GroupName, id: u64, steps: &mut Vec<ChangeStep>) {
         let cluster = self.cluster;
         let node = self.node;
-        // An earlier driver may have crashed between removing the node and notifying it. Only a
-        // completed removal from the cluster rules that out.
+        // Notify the node even if this call has not removed it, because an earlier caller may have
+        // crashed between the removal and the notification. Only a completed removal from the
+        // cluster rules that out.
         let has_just_left = steps.contains(&ChangeStep::Remove);
         let is_removed = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
         let was_notified = is_removed && !has_just_left;

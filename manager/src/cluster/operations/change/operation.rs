@@ -31,8 +31,8 @@ impl Change<'_> {
             .await
     }
 
-    /// Works like [`begin`](Self::begin), but first runs `check`. The log ignores the request if
-    /// another operation has begun since then, and the check is repeated.
+    /// Works like [`begin`](Self::begin), but first runs `check`. If another operation has begun
+    /// since the check, the meta group ignores the request, and the check is repeated.
     pub(in crate::cluster) async fn begin_if(
         &mut self,
         intent: &Intent,
@@ -71,7 +71,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Refuses to plan from this node's cluster state if it differs from a better one.
+    /// Refuses to plan from this node's cluster state if that state is disputed and another voter's
+    /// replica of the meta group is more trustworthy.
     fn check_own_state(&self, state: &MetaState) -> Result<(), MetaRefusal> {
         let name = &self.cluster.meta_name;
         let Some(record) = state.groups.get(name) else {
@@ -95,8 +96,9 @@ impl Change<'_> {
         }
     }
 
-    /// Refuses to begin a removal that might delete the only right state of a group. Its steps would wait,
-    /// but only until the node happened to restart.
+    /// Refuses to begin a removal that might delete the only correct replica of a group. Once
+    /// begun, such a removal would stall while the node runs, but would complete as soon as the
+    /// node happened to restart.
     fn check_replicas(&self, state: &MetaState, intent: &Intent) -> Result<(), MetaRefusal> {
         let node = match *intent {
             Intent::Remove { node } => node,
@@ -223,8 +225,9 @@ const fn step_of(command: &MetaCommand) -> ChangeStep {
     }
 }
 
-/// Runs `work`, which carries out the operation `id`, and records the outcome. Stops the work if the
-/// operation is cancelled. After any error that may pass, the operation stays in progress.
+/// Runs `work`, which carries out the operation `id`, and records the outcome. Stops the work if
+/// the operation is cancelled. After an error that may be temporary, the operation stays in
+/// progress.
 pub(in crate::cluster) async fn supervise<T>(
     cluster: &Cluster,
     id: Option<u64>,

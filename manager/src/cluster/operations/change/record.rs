@@ -54,7 +54,8 @@ pub(in crate::cluster) async fn match_record(
     for &node in record.voters.iter().chain(others) {
         let role = record.role(node);
         let differs = match state.standing(node) {
-            // A former leader may have responded, so always have the new voter of a move confirmed.
+            // Always have the leader confirm the role of a node that is part of a move, because
+            // `progress` may have come from a former leader.
             Some(NodeStanding::Member) => {
                 progress.joint || actual_role(node) != role || state.is_moving(group, node)
             }
@@ -62,7 +63,8 @@ pub(in crate::cluster) async fn match_record(
             // The operations that add and remove nodes take their own steps.
             _ => false,
         };
-        // Such a node loses its vote before its record changes.
+        // A departing or rebuilt node loses its vote before its record changes, so do not promote
+        // it again.
         let is_losing_vote = role == Some(GroupRole::Voter) && state.is_losing_vote(group, node);
         if differs && !is_losing_vote && is_chosen(node, role) {
             let mut change = Change::new(cluster, replicas, node, options);
