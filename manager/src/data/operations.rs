@@ -1,16 +1,16 @@
 //! Operations, which are the changes to a cluster that an operator has asked for.
 //!
-//! Adding, removing, replacing and draining a node, rebuilding a replica, repairing lost groups, and
-//! creating and deleting a family of groups are recorded in the `meta` group before anything changes.
-//! The caller takes
-//! the steps for as long as it waits, so that its [observer](crate::ChangeObserver) sees them. If
-//! the call ends first, for whatever reason, the leader of the `meta` group takes over within a few
-//! seconds. [`RaftManager::list_operations`](crate::RaftManager::list_operations) shows the
-//! progress, and [`RaftManager::cancel_operation`](crate::RaftManager::cancel_operation) undoes an
-//! operation.
+//! Adding, removing, replacing and draining a node, rebuilding a replica, repairing lost groups,
+//! and creating and deleting a family of groups are recorded in the `meta` group before anything
+//! changes. The calling node performs the steps while the call is running, so that its
+//! [observer](crate::ChangeObserver) sees them. If the call ends first, for whatever reason, the
+//! leader of the `meta` group takes over within a few seconds.
+//! [`RaftManager::list_operations`](crate::RaftManager::list_operations) shows the progress, and
+//! [`RaftManager::cancel_operation`](crate::RaftManager::cancel_operation) undoes an operation.
 //!
 //! A cluster records operations once it has [switched](crate::RaftManager::active_protocol) to
-//! protocol version 7. Until then, an interrupted call must be repeated, and a drain does not last.
+//! protocol version 7. Until then, an interrupted call must be repeated, and a drain is not
+//! persistent.
 
 use serde::{Deserialize, Serialize};
 

@@ -33,8 +33,8 @@ pub struct Rebalancing {
     /// that node has a zone too.
     pub awaits_zone: Option<u64>,
     /// The groups whose replicas are neither moved nor deleted for the sake of balance, because one
-    /// of them has failed or all of them are in doubt. A missing replica is still added, and may then
-    /// be a copy of a doubtful one. See `docs/replicas.md` in the repository.
+    /// replica has failed or all replicas are in doubt. A missing replica is still added, and may
+    /// then be a copy of a doubtful one. See `docs/replicas.md` in the repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held: Vec<GroupName>,
 }

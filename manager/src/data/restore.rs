@@ -35,8 +35,8 @@ pub enum RestoreOutcome {
         /// The node that has the most recent log.
         node: u64,
     },
-    /// The node with the most recent log has gone. Once a call has returned this outcome, the next one gives
-    /// up the writes that only that node holds.
+    /// The node with the most recent log is no longer available. Once `finish_restore` has returned
+    /// this outcome, calling it again gives up the writes that only that node holds.
     AwaitsSource {
         /// The node that has the most recent log, or `None` if that is the group's former leader.
         node: Option<u64>,
@@ -67,7 +67,8 @@ impl RestoreOutcome {
         !matches!(self, Self::Led | Self::Continues { .. })
     }
 
-    /// Returns whether the group waits for a node that had the most recent log, and has gone.
+    /// Returns whether the group waits for a node that has the most recent log but is no longer
+    /// available.
     pub(crate) const fn awaits_source(&self) -> bool {
         matches!(self, Self::AwaitsSource { .. })
     }

@@ -25,7 +25,8 @@ pub enum GroupAction {
     /// Starts an election. A pre-vote runs first, so a healthy leader is not displaced. To move
     /// leadership, use a leadership transfer instead.
     Elect,
-    /// Transfers this node's leadership to the fittest voter with the least replication lag.
+    /// Transfers this node's leadership to the voter that is best suited to lead. Among equally
+    /// suitable voters, the one with the least replication lag is chosen.
     StepDown,
 }
 
@@ -88,7 +89,8 @@ async fn build_snapshot<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
             return Ok(ActionOutcome::Snapshot { index });
         }
         raft.trigger().snapshot().await?;
-        // A snapshot that was already being built may end before the requested entry.
+        // Wait for the next snapshot and check again, because a snapshot that was already being
+        // built may not include the entry `applied`.
         raft.wait_until(|metrics| metrics.snapshot.index() > before)
             .await?;
     }

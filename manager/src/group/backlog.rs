@@ -1,11 +1,12 @@
 //! Limits the bytes of the entries that are committed but not yet applied, for the node as a whole.
 //!
 //! openraft reads all such entries into memory. A replica with a large backlog therefore accepts no
-//! more entries, and the rest waits in the logs of the other replicas or with the callers.
+//! more entries, and further entries wait in the logs of the other replicas or with the callers.
 //!
 //! Half of the limit is divided equally among the groups, so that a stuck group cannot hold up
-//! another. A group may exceed its share for as long as it uses less than the other half has left.
-//! Uncommitted entries do not count, because a new leader can commit them only by appending another.
+//! another. The other half is a common pool. A group may exceed its share as long as its excess is
+//! no larger than the unused part of that pool. Uncommitted entries do not count, because a new
+//! leader can commit them only by appending another entry.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -62,7 +63,8 @@ pub(super) struct Backlog {
     group: GroupId,
     sizes: Arc<dyn LogSizes>,
     unapplied: Box<dyn Fn() -> Range<u64> + Send + Sync>,
-    /// The start of the backlog and its size, so that a growing backlog is not measured from its start.
+    /// The cached size of the oldest entries in the backlog, so that they are not measured again
+    /// when the backlog grows.
     measured: Mutex<Measured>,
 }
 

@@ -44,8 +44,8 @@ where
     SM: RaftStateMachine<C>,
 {
     /// Takes the next step towards `goal`, if this node is the leader. If there is nothing to
-    /// change, `reader` confirms the leadership. With `keeps_votes`, a step that would change a vote is
-    /// not taken, and [`GroupStep::AwaitLag`] asks the caller to plan again.
+    /// change, `reader` confirms the leadership. With `keeps_votes`, a step that would add or
+    /// remove a voter is not taken, and [`GroupStep::AwaitLag`] asks the caller to plan again.
     pub(super) async fn change(
         &self,
         reader: &Reader<C, SM>,
@@ -254,8 +254,8 @@ where
         }
     }
 
-    /// Writes a blank entry, and plans the step that takes a node's vote again, counting only on
-    /// the members that store this entry in time.
+    /// Writes a blank entry, and then replans the step that demotes or removes a voter. The new
+    /// plan relies only on the members that store the blank entry in time.
     ///
     /// In a quiet group, a voter whose disk hangs responds to heartbeats and lacks no entry. A
     /// change that needed that voter could neither commit nor be rolled back.
@@ -267,7 +267,8 @@ where
     ) -> Result<GroupStep, MemberError> {
         let raft = &*self.raft;
         let until = catch_up_by(deadline);
-        // A step that is repeated while a disk hangs must not write another entry each time.
+        // Check the last existing entry first, so that a step that is retried while a disk hangs
+        // does not write another blank entry each time.
         let last_index = raft.now.borrow_watched().last_log_index;
         self.plan_once_stored(last_index, planned, plan, until)
             .await?;
@@ -344,8 +345,9 @@ fn catch_up_by(deadline: Instant) -> Instant {
     now + CATCH_UP_MAX.min(deadline.saturating_duration_since(now) / 2)
 }
 
-/// Checks that `point` confirms the leadership under which a membership was seen, which is `seen`.
-/// This thread may have been paused for so long that the node was replaced and elected again.
+/// Checks that `point` belongs to the same leadership as `seen`, the vote at the time when the
+/// membership was read. This thread may have been paused for so long that the node lost its
+/// leadership and was elected again.
 fn check_same_leadership<C: RaftTypeConfig>(
     point: &ReadLogId<C>,
     seen: &VoteOf<C>,

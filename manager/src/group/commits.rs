@@ -16,7 +16,8 @@ pub(super) struct CommitWaiters(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     waiters: usize,
-    /// Whether the leader was allowed a delay since the last waiter was added.
+    /// Whether a response has allowed the leader to delay commit updates since the last waiter was
+    /// added.
     has_allowed_delay: bool,
 }
 
@@ -29,7 +30,8 @@ impl CommitWaiters {
         })))
     }
 
-    /// Returns the delay that the next response allows the leader.
+    /// Returns how long the leader may delay commit updates. The next response tells the leader
+    /// this value.
     pub(super) fn allow_delay(&self) -> Duration {
         let mut state = lock(&self.0);
         if state.waiters > 0 {

@@ -4,8 +4,8 @@
 //! openraft assumes that committed entries always match, so it would acknowledge the leader's entries
 //! without storing them, and keep responding from the abandoned history.
 //!
-//! The replica may hold the only copy of some writes. It is therefore recorded in a file, so that it
-//! stays stopped after a restart, and no snapshot overwrites it.
+//! The replica may hold the only copy of some writes. Its group ID is therefore recorded in a file,
+//! so that the replica stays stopped after a restart, and no snapshot overwrites it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -86,10 +86,10 @@ impl Contradictions {
     }
 }
 
-/// Compares the entries that a group's leaders name with the replica's committed entries.
+/// Compares the log IDs in the messages of a group's leaders with the replica's committed entries.
 pub(super) struct HistoryCheck {
     contradictions: Arc<Contradictions>,
-    /// Whether a task is confirming a suspicion.
+    /// Whether a task is confirming a suspected contradiction.
     is_confirming: Arc<AtomicBool>,
 }
 
@@ -146,8 +146,8 @@ impl HistoryCheck {
         Err(refusal())
     }
 
-    /// Stops the replica unless `vote` is outdated. The vote in the metrics cannot show that, because
-    /// it lags behind until it is on disk.
+    /// Stops the replica unless `vote` is outdated. This compares `vote` with the Raft's internal
+    /// state, because the metrics show a new vote only once it is on disk.
     fn confirm<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
         &self,
         local: &LocalRaft<C, SM>,

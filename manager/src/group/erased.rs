@@ -193,7 +193,8 @@ pub trait GroupOperations: Any + Send + Sync {
     }
 
     /// Opens a snapshot of everything that the local replica has applied. Unlike
-    /// [`snapshot`](Self::snapshot), which is the default implementation, this needs no majority.
+    /// [`snapshot`](Self::snapshot), this needs no majority. However, the default implementation
+    /// only calls `snapshot`.
     ///
     /// # Errors
     ///

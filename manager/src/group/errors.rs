@@ -93,7 +93,8 @@ pub(super) fn of_fatal<C: RaftTypeConfig>(
     }
 }
 
-/// Describes a fatal error. A storage error is described by its cause, which the application knows.
+/// Describes a fatal error. For a storage error, this returns only the cause, which is the part
+/// that the application recognizes.
 pub(super) fn describe<C: RaftTypeConfig>(error: &Fatal<C>) -> String {
     let text = error.to_string();
     let cause = without_subject(&text);

@@ -1,4 +1,5 @@
-//! Decides how a new member of a group gets its state: from the whole log, or from a copy.
+//! Decides how a new member of a group gets its state: by replaying the whole log, or from a copy
+//! of the leader's state (a snapshot).
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,11 +16,11 @@ use crate::requests::forward::MemberError;
 /// The first protocol version that knows [`GroupRefusal::NoRoomForCopy`].
 const REFUSAL_SINCE: u16 = 8;
 
-/// The number of bytes that can be copied in the time that it takes to replay an entry, apart from
-/// the entry's own bytes.
+/// The fixed cost of replaying one entry, expressed as the number of bytes that could be copied in
+/// the same time. The entry's own bytes are counted separately.
 const ENTRY_COST_BYTES: u64 = 4 << 10;
 
-/// The cost in bytes of a copy, apart from the state's own bytes.
+/// The fixed cost of a copy, expressed in bytes. The state's own bytes are counted separately.
 const COPY_COST_BYTES: u64 = 4 << 20;
 
 /// Returns whether copying a state costs less than replaying the `entries` that have led to it.
@@ -40,7 +41,8 @@ pub(super) fn for_version(error: MemberError, version: u16) -> MemberError {
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Makes this leader send a copy to the new member `node`, if that is cheaper and fits on both
-    /// disks. openraft sends one only if it lacks an entry, so this purges the first entry.
+    /// disks. openraft sends a snapshot only if the member needs an entry that the leader has
+    /// purged, so this purges the first entry.
     pub(super) async fn prefer_copy(&self, node: u64, deadline: Instant) {
         let (Some(sizes), Some(copies)) = (&self.log_sizes, &self.copies) else {
             return;
@@ -59,8 +61,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             return;
         }
 
-        // The node holds the snapshot and the state at the same time, which a replay avoids. Its
-        // reserve is assumed to equal this node's.
+        // The new member needs twice the state's size, because it holds the snapshot and the state
+        // at the same time, which a replay avoids. Its disk reserve is assumed to equal this
+        // node's.
         let is_low = true;
         let reserve = sizes.disk().level().map_or(0, |level| level.needed(is_low));
         let needed = state_bytes.saturating_mul(2).saturating_add(reserve);
@@ -80,7 +83,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Vitals::decode(&reply)?.free_bytes
     }
 
-    /// Returns the space that is missing, if `member` waits for a copy that this leader has refused.
+    /// Returns the number of bytes that this leader's disk lacks, if `member` needs a copy that the
+    /// leader has refused to write.
     pub(super) fn missing_for_copy_to(&self, member: &C::NodeId) -> Option<u64> {
         if !self.copies.as_ref()?.is_refused() {
             return None;

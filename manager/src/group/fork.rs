@@ -18,15 +18,16 @@ use serde::de::value::{Error, U64Deserializer};
 use super::LocalRaft;
 use crate::plan::history::{self, FORK_TERMS};
 
-/// The number of terms that are tried one by one if a type of term cannot hold a large number.
+/// The maximum number of consecutive terms to try, for a term type that cannot hold large numbers.
 const TERMS_TRIED_MAX: usize = 1 << 24;
 
-/// Returns the terms in which a fork from `term` may continue, best first. The later ones are for a
-/// caller that has to outrank a log ID, whose term it cannot read.
+/// Returns the terms in which a fork from `term` may continue, best first. A caller that needs a
+/// term above that of some log ID cannot read that log ID's term, so it tries the later terms in
+/// turn.
 fn terms_after<T: RaftTerm>(term: T, unix_seconds: u64) -> impl Iterator<Item = T> {
     let from_number = |number: u64| T::deserialize(U64Deserializer::<Error>::new(number)).ok();
     let first = term.as_u64().and_then(|own| {
-        // A narrow integer cannot hold the time, but may hold the margin.
+        // If the term type is too narrow for the Unix time, try adding only the margin.
         [unix_seconds, 0]
             .into_iter()
             .map(|seconds| history::term_after_fork(own, seconds))
@@ -73,8 +74,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         self.grant_vote(term.next(), self.node_id().clone()).await
     }
 
-    /// Tries to end the replica's leadership or campaign, and returns whether it had one. `other` is any
-    /// other node. A replica that is still bootstrapping its group carries on.
+    /// Tries to make the replica stop being a leader or candidate, and returns whether it was one.
+    /// `other` is any other node. A replica that is still bootstrapping its group carries on.
     pub(crate) async fn abdicate(&self, other: u64) -> bool {
         let has_history = self.now.borrow_watched().local_committed.is_some();
         if !has_history || !self.competes() {
@@ -82,14 +83,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
         let term = self.now.borrow_watched().current_term.next();
         if let Ok(other) = self.id_of(other) {
-            // The caller finds out with its next call whether this has failed.
+            // Ignore a failure, because the next call finds that the replica still leads or
+            // campaigns.
             drop(self.grant_vote(term, other).await);
         }
         true
     }
 
-    /// Returns whether the replica leads or campaigns. openraft gives up either only for the vote of
-    /// another node.
+    /// Returns whether the replica leads or campaigns. openraft leaves either state only when it
+    /// accepts a vote for another node.
     fn competes(&self) -> bool {
         let state = self.server_now.borrow_watched().state;
         matches!(state, ServerState::Leader | ServerState::Candidate)

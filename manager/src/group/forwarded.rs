@@ -33,7 +33,8 @@ const PARKING_SINCE: u16 = 7;
 /// The size in bytes of a typical response.
 const RESPONSE_BYTES: usize = 64;
 
-/// The bytes of a reply that are kept free for each later response. A ticket or a short error fits.
+/// The number of bytes reserved in a batch's reply for each response that is still to be written.
+/// This is enough for a ticket or a short error.
 const RESERVED_BYTES: usize = ITEM_BYTES + 56;
 
 /// Returns the encoded response to a proposal.
@@ -162,8 +163,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     /// Waits for the outcome of the proposal that is parked with `ticket`.
     pub(super) async fn outcome(&self, ticket: &[u8]) -> Result<Bytes, Refusal> {
         let ticket = ticket.try_into().ok().map(u64::from_le_bytes);
-        // The state machine may be stuck, and a caller without a replica sees no election. A caller
-        // with a replica gives up sooner.
+        // Stop waiting soon after another node becomes the leader, because the state machine may be
+        // stuck, and a caller without a replica does not notice the election. A caller with a
+        // replica notices it and gives up sooner.
         let replaced = self.raft.until_replaced().then(|_| sleep(2 * LAST_WORD));
         let reason = match ticket.and_then(|ticket| self.parked.take(ticket)) {
             Some(response) => tokio::select! {

@@ -61,7 +61,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) backlog: Option<Arc<Backlog>>,
     /// The sizes of the log's entries and its disk, if the log reports them.
     pub(super) log_sizes: Option<Arc<dyn LogSizes>>,
-    /// The copies of the replica, if its storage reports them.
+    /// The size of the state and the copies of it that are in progress, if the storage reports
+    /// them.
     pub(super) copies: Option<quicraft_storage::Copies>,
 }
 
@@ -264,8 +265,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
     /// Returns the time since this leader last heard from a quorum, or `None` if it never has.
     fn since_quorum(&self, metrics: &RaftMetrics<C>) -> Option<Duration> {
-        // openraft does not renew this time for a sleeping group, or for one that has shrunk to a
-        // single voter.
+        // Use openraft's value only as a fallback, because openraft does not update it for a
+        // sleeping group, or for a group that has shrunk to a single voter.
         let acked = metrics.last_quorum_acked?.elapsed();
         let members = self.members(metrics);
         let membership = self.standard.get(metrics.membership_config.membership());
@@ -332,7 +333,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Some(timers.is_alive::<C>(self.ids.number(leader), vote))
     }
 
-    /// Returns whether `node` responds to probes. Returns `false` with fixed timing, which has none.
+    /// Returns whether `node` responds to probes. Returns `false` with fixed timing, which sends no
+    /// probes.
     pub(super) fn is_node_alive(&self, node: u64) -> bool {
         self.timers
             .adaptive()

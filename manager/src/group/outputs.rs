@@ -1,8 +1,9 @@
-//! Limits the bytes of the queries' outputs that wait for the link to each peer.
+//! Limits the total size of the query outputs that are waiting to be sent to each peer.
 //!
-//! The size of an output is known only once its query has run. An output for which there is no room is
-//! therefore dropped, and its query runs again when there is. That costs extra work only while queries produce
-//! their outputs faster than the link carries them.
+//! The size of an output is known only once its query has run. An output that does not fit in the
+//! peer's budget is therefore dropped, and its query runs again once enough of the budget is free.
+//! That costs extra work only while queries produce their outputs faster than the link carries
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -14,28 +15,29 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::lock::lock;
 
-/// The total size of the large outputs that may wait for one peer: 32 MiB. A larger output waits alone.
+/// The total size of the large outputs that may wait for one peer: 32 MiB. An output above this
+/// size takes the whole budget.
 const WAITING_BYTES_MAX: u32 = 32 << 20;
 
-/// The part of that room that one group may reserve for queries that run again. Such a query may be slow,
-/// and must not keep the link from the other groups.
+/// The part of a peer's budget that one group may reserve for queries that run again. Such a query
+/// may be slow, and must not stop the other groups from using the link.
 const RERUN_BYTES_MAX: u32 = WAITING_BYTES_MAX / 2;
 
-/// The room for the outputs that wait for each peer.
+/// The byte budgets for the outputs that are waiting to be sent, one for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
     rooms: Budgets<u64>,
-    /// The reservations of each group in the room for each peer.
+    /// Limits how much of each peer's budget each group reserves for queries that run again.
     reruns: Budgets<(u64, GroupId)>,
 }
 
-/// The room for one output.
+/// The part of a peer's budget that is reserved for one output.
 #[derive(Debug, Default)]
 pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
 
 impl Outputs {
-    /// Calls `query` of `group` until its output fits into the room for `peer`. That takes at most two
-    /// calls, unless the output keeps growing.
+    /// Calls `query` of `group` until its output fits into the budget for `peer`. That takes at
+    /// most two calls, unless the output keeps growing.
     pub(super) async fn produce<E, F: Future<Output = Result<Bytes, E>>>(
         &self,
         peer: u64,
@@ -51,7 +53,8 @@ impl Outputs {
 
             let bytes = u32::try_from(output.len()).unwrap_or(u32::MAX);
             let bytes = bytes.min(WAITING_BYTES_MAX);
-            // The state may have changed since the first run, and the output with it.
+            // Accept an output of up to twice the reserved size, because the state, and so the
+            // output, may have changed since the first run.
             if reserved.bytes() >= bytes as usize / 2 {
                 return Ok((output, reserved));
             }
@@ -82,7 +85,7 @@ impl<K> Default for Budgets<K> {
 }
 
 impl<K: Ord> Budgets<K> {
-    /// Returns the budget for `key`. A new one has this number of `bytes`.
+    /// Returns the budget for `key`. If there is none, creates a budget of size `bytes`.
     fn get(&self, key: K, bytes: u32) -> Arc<Semaphore> {
         let mut budgets = lock(&self.0);
         if let Some(budget) = budgets.get(&key).and_then(Weak::upgrade) {
@@ -100,7 +103,7 @@ impl Reserved {
         self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    /// Returns `reply` as bytes that keep the room until the link has sent and dropped them.
+    /// Returns `reply` as bytes that hold the reservation until the link has sent and dropped them.
     pub(super) fn attach(self, reply: Bytes) -> Bytes {
         match self.0 {
             Some(permit) => Bytes::from_owner(Reply {

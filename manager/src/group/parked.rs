@@ -1,4 +1,5 @@
-//! Keeps the forwarded proposals whose outcomes are still far off, until their callers ask for them.
+//! Keeps the forwarded proposals that will not complete soon, until their callers ask for the
+//! outcomes.
 //!
 //! A call holds part of its link's budget until it ends. A proposal that waits for a slow state
 //! machine therefore ends its call with a ticket, and the caller waits in a second, small call.

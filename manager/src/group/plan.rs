@@ -11,9 +11,9 @@
 //! needs a majority of the remaining voters. If too many of them could not store entries, neither
 //! the change nor its rollback could ever commit.
 //!
-//! Every change passes through this module, regardless of its caller and of what that caller knew. It is
-//! therefore also the place where a step waits if it would give up the best replica, copy a worse one,
-//! or make the group depend on a drained node.
+//! Every change passes through this module, regardless of its caller and of what that caller knew.
+//! This module therefore also delays any step that would remove the most trustworthy replica, copy
+//! a less trustworthy one, or make the group depend on a drained node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,8 @@ impl View {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// Returns the verdict on a group of `voters`, of which only those that have caught up count.
+    /// Returns the verdict on a group with these `voters`. A voter that has not caught up counts as
+    /// down.
     fn verdict(&self, voters: &BTreeSet<u64>) -> GroupVerdict {
         let states = voters.iter().map(|&node| {
             if self.has_caught_up(node) {
@@ -166,7 +167,8 @@ pub(crate) fn joint_step(view: &View, change: &JointChange) -> Result<GroupStep,
     if let Some(step) = preparation(view)? {
         return Ok(step);
     }
-    // After "not now", the caller would repeat the same outdated request until its deadline.
+    // Refuse instead of returning `NotNow`, which would make the caller repeat the same outdated
+    // request until its deadline.
     if view.configs.first() != Some(from) {
         return Err(GroupRefusal::VotersChanged.into());
     }
@@ -286,7 +288,9 @@ fn check_remaining(view: &View, remaining: &BTreeSet<u64>) -> Result<(), MemberE
 fn check_learner(view: &View, node: u64) -> Result<(), MemberError> {
     let voters = view.voters().into_iter().map(|voter| view.rank(voter));
     match view.rank(node).outranks(voters) {
-        // A learner may be empty, or a copy of a disputed replica that has not been compared yet.
+        // Keep the learner only if it has caught up and the voters are worse than disputed. A
+        // learner may be empty, or may be a copy of a disputed replica and not have been compared
+        // yet.
         Some(doubt) if doubt > Doubt::Disputed && view.has_caught_up(node) => {
             Err(best_replica(node, doubt))
         }

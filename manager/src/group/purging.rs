@@ -1,8 +1,8 @@
 //! Decides how many log entries a node keeps after its latest snapshot has covered them.
 //!
-//! openraft keeps a fixed number of such entries, and sends a snapshot to a follower that needs older
-//! ones. That is wasteful if the state is large, and never ends if the entries that are written during
-//! the transfer are purged too.
+//! openraft keeps a fixed number of such entries, and sends a snapshot to a follower that needs
+//! older ones. That is wasteful if the state is large, and the follower never catches up if the
+//! entries that are written during the transfer are purged too.
 //!
 //! openraft is therefore configured to keep more entries than the application asked for, and this
 //! module purges the extra ones. If the log reports its sizes, all limits are in bytes.
@@ -28,8 +28,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without an applied entry after which a group's cached entries are released.
 const CACHE_IDLE: Duration = Duration::from_secs(10);
 
-/// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value. On a low
-/// disk, those that a running copy needs may use the free space divided by this value.
+/// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value. When
+/// disk space is low, the entries that a running copy needs may use the free space divided by this
+/// value.
 const KEPT_DIVISOR: u64 = 4;
 
 /// Configures openraft to keep at least `most` log entries that a snapshot already covers. Returns
@@ -196,7 +197,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         let copies = raft.copies.as_ref();
         let level = sizes.disk().level();
         if sizes.disk().is_low() {
-            // A copy whose entries are purged would start again, and use even more space.
+            // Keep the entries that a running copy needs, within a limit. Otherwise the copy would
+            // start again, and use even more space.
             let bytes_max = level.map_or(0, |level| level.free / KEPT_DIVISOR);
             let needed = copies
                 .and_then(Copies::needed_by_running)
@@ -204,7 +206,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
             return purgeable(first, snapshot_end, needed);
         }
 
-        // Leave the larger reserve, which a disk needs once it is low.
+        // Leave room for the reserve including its margin, which writes need in order to resume
+        // after the disk has been low.
         let is_low = true;
         let room = level.map(|level| level.free.saturating_sub(level.needed(is_low)));
         let state_bytes = copies.map_or(0, Copies::state_bytes);

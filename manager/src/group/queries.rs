@@ -21,8 +21,9 @@ use crate::requests::forward::MemberError;
 type Responding = BoxFuture<'static, Result<Bytes, NotServed>>;
 type Respond = dyn Fn(Bytes, Instant) -> Responding + Send + Sync;
 
-/// The leader gives up on a query when one part in this many of its time is left, or [`MARGIN_MAX`] if that
-/// is less. The caller then learns in time that the leader works, and does not look for another.
+/// The leader gives up on a query shortly before its deadline. The margin is the remaining time
+/// divided by this value, and at most [`MARGIN_MAX`]. The caller then learns in time that the
+/// leader works, and does not look for another leader.
 const MARGIN_DIVISOR: u32 = 10;
 const MARGIN_MAX: Duration = Duration::from_millis(200);
 
@@ -118,7 +119,8 @@ impl Queries {
             }
             self.respond(raft.origin.id, &incoming).await
         };
-        // The state machine may be stuck, and a caller without a replica sees no election.
+        // Stop waiting if another node becomes the leader, because the state machine may be stuck,
+        // and a caller without a replica does not notice the election.
         let response = tokio::select! {
             biased;
             response = respond => response?,

@@ -32,8 +32,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
         self.raft.origin.check_cluster_as_leader()?;
         if policy == ReadPolicy::LeaseRead && self.leases.is_granted(&self.raft) {
             let point = self.ask_raft(ReadPolicy::LeaseRead).await?;
-            // The lease may rest on an acknowledgement that arrived after the first check, from a
-            // voter whose lease duration is unknown.
+            // Check again, because the lease may rest on an acknowledgement that arrived after the
+            // first check, from a voter whose lease duration is unknown.
             if self.leases.is_granted(&self.raft) {
                 return Ok(point);
             }

@@ -1,7 +1,8 @@
 //! Divides a node's budget for old log entries among its groups.
 //!
-//! Replaying the log is cheaper than a copy as long as the log is smaller than the state. Each group
-//! therefore keeps as many bytes as its state has, or the same fraction of that as all other groups.
+//! Replaying the log is cheaper than a copy as long as the log is smaller than the state. Each
+//! group therefore keeps old entries up to the size of its state. If the budget is too small for
+//! that, every group keeps the same fraction of its state's size.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,8 +38,9 @@ impl Share {
         }
     }
 
-    /// Records the size of the group's state, and returns the bytes of old entries that the group may
-    /// keep. All groups together keep at most `bytes_max`, and part of the disk's `room`.
+    /// Records the size of the group's state, and returns the bytes of old entries that the group
+    /// may keep. All groups together keep at most `bytes_max`, and at most a fraction of `room`,
+    /// the free space above the disk's reserve.
     pub(super) fn update(&mut self, state_bytes: u64, bytes_max: u64, room: Option<u64>) -> u64 {
         // If the state has shrunk, adding the wrapped difference subtracts from the total.
         let growth = state_bytes.wrapping_sub(self.state_bytes);
@@ -63,8 +65,9 @@ impl Drop for Share {
     }
 }
 
-/// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`. `bytes`
-/// returns the total size of a range of entries. The cost depends on the entries that do not fit.
+/// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`.
+/// `bytes` returns the total size of a range of entries. The cost of the search grows with the
+/// number of entries that do not fit.
 pub(super) fn first_within(
     indexes: Range<u64>,
     bytes_max: u64,

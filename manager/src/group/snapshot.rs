@@ -27,7 +27,8 @@ type Opening = BoxFuture<'static, Result<GroupSnapshot, OperationError>>;
 pub(super) enum Covers {
     /// All that have been acknowledged. This needs a majority.
     Acknowledged,
-    /// All that this replica has applied, or had applied when it began a snapshot that is not read yet.
+    /// All that this replica has applied. If a snapshot for a copy is being written or has not been
+    /// read yet, the writes in that snapshot are enough.
     Applied,
 }
 
@@ -87,7 +88,8 @@ where
     S: SnapshotIo<Data = SM::SnapshotData>,
 {
     let raft = &group.inner.raft;
-    // A read would wait for a leader first, although this replica can never catch up with it.
+    // Fail immediately if the Raft has stopped. The read below would first wait for a leader,
+    // although a stopped replica can never catch up.
     let running = raft.now.borrow_watched().running_state.clone();
     running.map_err(|error| error.to_string())?;
 

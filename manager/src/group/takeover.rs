@@ -5,8 +5,9 @@
 //! brings the other survivors up to date as their leader. The caller must have made sure that no
 //! other replica can become the leader. That election is in the term of a [fork](super::fork).
 //!
-//! An outvoted replica may have applied entries that the source lacks. Raft never takes those back,
-//! so the source then relabels its state as a snapshot from after them, which replaces that replica.
+//! An outvoted replica may have applied entries that the source lacks. Raft never undoes applied
+//! entries, so the source relabels its own state as a snapshot with a later log ID. That snapshot
+//! then replaces the state of the outvoted replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -145,7 +146,7 @@ where
         Err("an outvoted replica is too many terms ahead; name its node as lost too".into())
     }
 
-    /// Stores the snapshot that `reader` is about to return.
+    /// Reads the group's snapshot from the current position of `reader`, and stores it.
     async fn receive(
         &self,
         head: &GroupHead,
@@ -185,7 +186,8 @@ where
             return Err("its vote has changed in the meantime".into());
         }
 
-        // The next takeover must find the new position.
+        // Wait until the metrics show the new entries, because the next takeover reads the log's
+        // position from the metrics.
         let mut changes = self.raft.data_metrics();
         changes
             .wait_until(|metrics| metrics.last_log >= end)
@@ -343,7 +345,8 @@ where
         let mut sources = Vec::new();
         for position in positions {
             let head = decode::<RaftHead<C>>(position)?;
-            // The position of a replica never names a snapshot.
+            // Only the position of a backup names a snapshot, which distinguishes it from the
+            // position of a replica.
             sources.push(if head.snapshot.is_some() {
                 Source::Backup(head.history())
             } else {

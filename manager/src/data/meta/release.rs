@@ -13,7 +13,7 @@ pub(crate) const PROTOCOL_SWITCHES_SINCE: u16 = 7;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReleaseState {
-    /// The release that the cluster has switched to. It never falls.
+    /// The release that the cluster has switched to. It never decreases.
     pub active: u64,
     /// Whether an operator has stopped the cluster from switching by itself.
     pub is_held: bool,

@@ -156,7 +156,7 @@ impl MetaState {
 
     /// Returns the number of voters that `group` should have, once its changes have ended.
     pub(crate) fn voters_wanted(&self, group: &GroupName) -> usize {
-        // The factor of the meta group is only an upper limit.
+        // Count the recorded voters of the meta group, because its factor is only an upper limit.
         if let Some(factor) = self.replication_factor(group)
             && !self.is_meta_group(group)
         {
@@ -192,8 +192,8 @@ impl MetaState {
             .is_some_and(|factor| remaining < factor)
     }
 
-    /// Returns whether `node` may be given a vote that it has not asked for. A node that is a
-    /// learner in some group other than `meta`, and a voter or standby in none, was added
+    /// Returns whether `node` may be made a voter automatically. It may not if it is a learner in
+    /// some group other than `meta`, and a voter or standby in none, because such a node was added
     /// without a vote on purpose.
     pub(crate) fn is_recruitable(&self, node: u64) -> bool {
         let mut is_learner = false;
@@ -264,7 +264,8 @@ impl MetaState {
         let factors = &mut self.replication.get_or_insert_default().factors;
         factors.insert(family.to_owned(), replicas);
 
-        // Zones no longer choose the voters of these groups, so nothing would release a standby.
+        // Make the standbys of these groups voters again. Zones no longer choose the voters of
+        // these groups, so nothing else would release a standby.
         let Some(zones) = &mut self.zones else {
             return Ok(());
         };

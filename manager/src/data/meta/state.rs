@@ -194,7 +194,7 @@ impl MetaState {
         applied
     }
 
-    /// Applies a command, without updating the parts of the state that follow from others.
+    /// Applies a command, without updating the derived parts of the state.
     pub(super) fn apply_change(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
         match command {
             MetaCommand::Found {
@@ -208,7 +208,8 @@ impl MetaState {
                 self.clone_from(state);
                 Ok(())
             }
-            // A new cluster switches before it has any groups.
+            // This is allowed before bootstrap, because a new cluster switches to its release
+            // before it has any groups.
             MetaCommand::Release(command) => {
                 self.release.get_or_insert_default().apply(*command);
                 Ok(())
@@ -217,7 +218,7 @@ impl MetaState {
                 self.protocol = self.protocol.max(Some(*version));
                 Ok(())
             }
-            // A new cluster also records its factors first.
+            // A new cluster also records its replication factors before bootstrap.
             MetaCommand::Replication(command) => self.apply_replication(command),
             // All other commands need a cluster that is bootstrapped, and so has an ID.
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
@@ -346,7 +347,7 @@ impl MetaState {
             });
         }
 
-        // Adding a node again cancels a removal that has not got far.
+        // Adding a node again cancels its removal, if the node is still being vacated.
         if let Some(replication) = &mut self.replication {
             let was_vacating = replication.vacating.remove(&node);
             if was_vacating && let Some(zones) = &mut self.zones {
@@ -377,8 +378,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// Returns whether `group` has as many voters as its replication factor. A joining node gets its
-    /// share of such groups only through rebalancing.
+    /// Returns whether `group` has as many voters as its replication factor. A joining node becomes
+    /// a voter of such a group only through rebalancing.
     fn has_enough_voters(&self, group: &GroupName) -> bool {
         self.replication_factor(group).is_some() && !self.lacks_replicas(group)
     }

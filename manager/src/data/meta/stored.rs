@@ -22,7 +22,7 @@ use crate::GroupName;
 /// each repeats a value.
 const HAS_ZONES: [u64; 2] = [u64::MAX; 2];
 const HAS_RELEASE: [u64; 2] = [u64::MAX - 1; 2];
-/// This marker is the whole value, so no field follows for it.
+/// The presence of this marker means that `is_restored` is true, so no field follows for it.
 const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
 const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];

@@ -226,8 +226,8 @@ impl MetaState {
             .filter(|settings| settings.policy.spread)
     }
 
-    /// Returns whether `node` is about to be removed. Only a cluster that records its operations,
-    /// uses zones or has a replication factor knows that.
+    /// Returns whether `node` is about to be removed. A pending removal is known only if the
+    /// cluster records its operations, uses zones or has a replication factor.
     pub(crate) fn is_vacating(&self, node: u64) -> bool {
         if let Some(zones) = &self.zones
             && zones.vacating.contains(&node)

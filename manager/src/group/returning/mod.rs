@@ -2,13 +2,15 @@
 //! follows, votes and starts elections.
 //!
 //! The rule also covers a node that was restored from an older copy of its data, which has lost
-//! part of its log rather than all of it. The two cases have separate floors, because a floor that
-//! was stored in the copy says nothing about the entries that the node acknowledged later.
+//! part of its log rather than all of it. The two cases have separate floors (the log entry that
+//! the node must reach), because a floor that was stored in the copy says nothing about the entries
+//! that the node acknowledged later.
 //!
 //! A node with an empty log and an incomplete record cannot tell whether it is new or has lost
 //! data, so the rule applies to it too. If it is one of the group's initial voters, however, there
-//! is no leader to ask until it has voted. A vote request for the group's first election lifts the
-//! rule. A leader's silence does not, because its response may only be late.
+//! is no leader to ask until it has voted. A vote request for the group's first election therefore
+//! lifts the rule. A missing response from a leader does not lift it, because the response may only
+//! be late.
 
 mod restore;
 mod rule;
@@ -75,8 +77,9 @@ impl<C: RaftTypeConfig> Restrictions<C> {
         }
     }
 
-    /// Returns the restrictions that apply now. An operator's permission covers all entries that the
-    /// node has lost, including those that it deleted when it left the group.
+    /// Returns the restrictions that apply now. An operator's permission after a restore also
+    /// suspends the rejoin restriction, because the permission covers all entries that the node has
+    /// lost, including those that it deleted when it left the group.
     fn in_effect(&self) -> impl Iterator<Item = &Returned<C>> {
         let rejoin = match &self.rejoin {
             Some(rejoin) if !self.is_permitted() => Some(rejoin),

@@ -1,4 +1,4 @@
-//! Tracks how far this node has come after it was restored from an older copy of its data.
+//! Tracks this node's progress in catching up after it was restored from an older copy of its data.
 //!
 //! The transport only knows whether the restore was detected, and whether somebody has declared it
 //! finished. That declaration must not lift the restrictions by itself, because another voter may
@@ -36,9 +36,11 @@ pub(crate) struct Restore {
     ended_in: watch::Sender<Option<RestoreState>>,
     /// The IDs of the groups in which this node has caught up with the leader.
     caught_up: Mutex<BTreeSet<u64>>,
-    /// The groups for which the latest request has reported that the source of their log has gone.
+    /// The groups for which the operator's latest request has reported that the source, the node
+    /// with the most recent log, is no longer available.
     warned: Mutex<BTreeSet<u64>>,
-    /// The groups in which the operator has given up that source, until they have acted on it.
+    /// The groups in which the operator has given up waiting for that source. A group is removed
+    /// from the set when it acts on that decision.
     given_up: Mutex<BTreeSet<u64>>,
     /// The latest decision of each group after the restore was forced, by group ID.
     pub(crate) outcomes: watch::Sender<BTreeMap<u64, RestoreOutcome>>,
@@ -51,7 +53,8 @@ impl Restore {
         state: watch::Receiver<RestoreState>,
         unfinished: Option<BTreeSet<u64>>,
     ) -> Self {
-        // A node that is still behind may have been restored again, so it starts over.
+        // Discard the earlier progress if the transport reports a restore, because the node may
+        // have been restored again.
         let is_undetected = *state.borrow() == RestoreState::Undetected;
         let resumed = if is_undetected { unfinished } else { None };
         Self {
@@ -100,8 +103,8 @@ impl Restore {
 
     /// Records an operator's request, after which every group that has not caught up decides again.
     ///
-    /// An operator may repeat the request only to see the outcomes. It therefore gives up a source that has
-    /// gone only if the previous request has reported that.
+    /// An operator may repeat the request only to see the outcomes. A request therefore gives up on
+    /// an unavailable source only if the previous request has reported that source as unavailable.
     pub(crate) fn record_request(&self) {
         let mut given_up = mem::take(&mut *lock(&self.warned));
         let caught_up = lock(&self.caught_up).clone();

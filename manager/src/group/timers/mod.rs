@@ -85,7 +85,8 @@ impl Timers {
         let disturbed = timers.signals.disturbed();
         drop(metrics.borrow_and_update());
 
-        // A follower cannot see that it is behind, but its leader would still send heartbeats.
+        // A follower cannot tell directly whether it is behind. Require its leader to be silent,
+        // because the leader keeps sending heartbeats to a follower that is behind.
         let is_quiet = timers.signals.last_heard().elapsed() > timers.silence();
         let is_confirmed = timers.confirmed.load(Ordering::SeqCst);
         if !(is_quiet && is_confirmed && is_at_rest()) {
@@ -148,7 +149,7 @@ pub(super) struct AdaptiveTimers {
     group: GroupId,
     probes: Arc<Probes>,
     signals: Arc<Signals>,
-    /// The application's openraft config, whose timeouts apply towards nodes with fixed timing.
+    /// The application's openraft config, whose timeouts are used for peers that have fixed timing.
     fixed: Config,
     /// Whether this node is the leader but cannot commit.
     resigned: AtomicBool,

@@ -101,7 +101,7 @@ struct Next {
     action: Option<Action>,
     /// The time of the next step, unless something changes earlier.
     at: Option<Instant>,
-    /// Whether any use of the group causes the next step.
+    /// Whether the task also takes its next step as soon as the group is used.
     wakes_on_use: bool,
 }
 
@@ -113,7 +113,7 @@ struct Task {
     /// The vote and the state at the previous step.
     seen: Option<Seen>,
     leading: Option<Leading<Activity>>,
-    /// The number of changes in peers when this leader fell asleep, for as long as it sleeps.
+    /// The value of `peer_changes` when this leader fell asleep, or `None` while it is awake.
     asleep_after: Option<u64>,
     following: Following,
     elections: ElectionClock,
@@ -187,7 +187,8 @@ impl Task {
             let tenure = if is_slow { Tenure::Over } else { tenure };
             let facts = self.surroundings(raft, &voters, leader, tenure);
 
-            // Give a running election time to finish. Without other voters, only this node runs any.
+            // Give a running election time to finish. If there are no other voters, only this node
+            // can have started one.
             if is_new && leader.is_none() && is_contested(&server, &voters) {
                 let is_new_vote = previous.is_some_and(|previous| previous.vote != vote);
                 let has_voted = is_new_vote && !server.vote.is_committed();
@@ -345,7 +346,8 @@ impl Task {
             let bytes = [timers.group.get().to_le_bytes(), node.to_le_bytes()];
             shard_hash(bytes.as_flattened())
         };
-        // An outvoted replica could only pass on its log and step down again, so it comes last.
+        // An outvoted replica could only pass on its log and step down again, so it is the last to
+        // start an election.
         let is_outvoted = raft.origin.is_outvoted();
         let rivals_ahead = present
             .keys()
@@ -425,8 +427,9 @@ where
         return raft.trigger().heartbeat().await;
     }
 
-    // While the Raft stores a vote, its metrics are outdated and its commands queue up. An election
-    // that ran afterwards would interrupt the one that has just begun.
+    // Skip the election if the vote has changed. While the Raft stores a vote, its metrics are
+    // outdated and its commands queue up, so a queued election would interrupt the election that
+    // has just begun.
     let vote = raft.server_now.borrow_watched().vote.clone();
     let current = raft
         .with_raft_state(|state| state.vote_ref().clone())

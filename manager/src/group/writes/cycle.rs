@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::lock::lock;
 
-/// The number of proposals from which a cycle makes later proposals wait. With fewer, the node has
-/// CPU time to spare, and waiting would only add latency.
+/// Later proposals wait for a cycle only if it has at least this many proposals. With fewer, the
+/// node has CPU time to spare, and waiting would only add latency.
 const BUSY_PROPOSALS: usize = 4;
 
 /// The shortest pause between two cycles. The timer rounds up to a millisecond, so a shorter pause
@@ -50,8 +50,8 @@ struct Cycle {
 }
 
 impl Cycle {
-    /// Returns the earliest start of the next cycle, if the waiting groups let this one run for the
-    /// time `patience`.
+    /// Returns the earliest start of the next cycle. `patience` is the longest time after this
+    /// cycle's start for which the waiting groups wait for it to end.
     fn next_start(&self, patience: Duration) -> Instant {
         if self.proposals.is_some_and(|count| count < BUSY_PROPOSALS) {
             return self.started;
@@ -64,7 +64,8 @@ impl Cycle {
         let ended = ended.min(limit);
 
         // The callers that have just been answered are about to propose again. Without a pause,
-        // they would miss the next cycle, and each group's batch would be split in two for good.
+        // they would miss the next cycle, and each group's batch would stay split in two from then
+        // on.
         let pause = (ended - self.started) / 2;
         let has_batches =
             self.groups > 1 && self.proposals.is_some_and(|count| count > self.groups);

@@ -1,7 +1,8 @@
 //! Notices proposals that wait for the state machine, and estimates how long a new one would wait.
 //!
 //! A proposal that enters the log and misses its deadline has an unknown outcome. A leader with a
-//! slow state machine therefore keeps the proposals out of its log that it could not apply in time.
+//! slow state machine therefore refuses proposals that it could not apply in time, before they
+//! enter its log.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,19 +26,23 @@ const PROMPT_TIME_MAX: Duration = CHECK_INTERVAL.saturating_mul(2);
 /// The time per entry, in microseconds, up to which a state machine counts as fast again.
 const FAST_MICROS: u64 = 100;
 
-/// How long a refused proposal holds newer ones to its limit. Clients that time out together come in
-/// waves, and whichever node asked first between two waves would otherwise fill a much longer backlog.
+/// How long a refused proposal's remaining time also limits the admission of newer proposals.
+/// Clients that time out together retry in waves. Without this limit, the first node to propose
+/// between two waves would build up a much longer backlog.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(5);
 
-/// The number of entries up to which a refusal holds back no other proposal. If each entry takes a large
-/// part of a second, for example on a slow disk, hardly any would be admitted otherwise.
+/// An earlier refusal does not limit new proposals while the backlog has at most this many entries.
+/// Otherwise hardly any proposal would be admitted if each entry takes a large part of a second,
+/// for example on a slow disk.
 const SHORT_BACKLOG: u64 = 16;
 
-/// Waits until the proposals that were just submitted have no longer needed the network for a whole
-/// [`CHECK_INTERVAL`], because they are committed or because this leader cannot commit.
+/// Waits until the proposals that were just submitted are committed or this leader cannot commit,
+/// and then for another [`CHECK_INTERVAL`]. In both cases, the proposals no longer need the
+/// network.
 ///
-/// In the first case, returns the earliest time from which they may have waited for the state machine.
-/// The time before that depends on the disks and the network, and not on the number of entries.
+/// If the proposals are committed, returns the earliest time from which they may have waited for
+/// the state machine. The time before that depends on the disks and the network, and not on the
+/// number of entries.
 pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>) -> Option<Instant>
 where
     C: RaftTypeConfig,
@@ -86,7 +91,8 @@ impl Applied {
     }
 }
 
-/// The speed of a slow state machine, which decides the proposals that it admits.
+/// The measured speed of a slow state machine. The leader uses it to decide which proposals to
+/// admit.
 #[derive(Debug, Default)]
 pub(super) struct EntryTime {
     /// The time in microseconds that each entry takes, or 0 for a fast state machine.
@@ -124,8 +130,10 @@ impl EntryTime {
     /// Returns whether the `entries` ahead of a proposal would use up more than half of the time that
     /// it has `left`.
     ///
-    /// A proposal that was refused returns with even less time. Newer ones are therefore held to its
-    /// limit for a while, or they would keep the backlog too long for every node that has a queue.
+    /// A refused proposal is retried with even less time left. For a while, newer proposals are
+    /// therefore treated as if they had no more time than the refused one. Otherwise they would
+    /// keep the backlog so long that proposals that have waited in a node's queue would never be
+    /// admitted.
     pub(super) fn is_too_long(
         &self,
         entries: impl FnOnce() -> u64,
@@ -154,8 +162,8 @@ impl EntryTime {
                 Some(earlier) => earlier.shortest_left.min(left),
                 None => left,
             };
-            // The oldest proposal of a queue has about the same time left at each attempt, which must keep
-            // the memory alive.
+            // Renew the record if the time left is within 25% of the shortest, because the oldest
+            // proposal of a queue has only roughly the same time left at each attempt.
             let is_about_as_short = left <= shortest_left * 5 / 4;
             if is_about_as_short {
                 *refused = Some(Refused {

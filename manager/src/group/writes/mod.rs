@@ -82,7 +82,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
         self.raft.origin.check_cluster_as_leader()?;
-        // The response would come from a wrong state.
+        // Refuse writes on an outvoted replica, because the response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the majority, so it is stepping down";
             return Err(MemberError::NotNow(text.to_owned()));
@@ -170,8 +170,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
 
     /// Returns an instant that is later than all stamps from earlier terms in the log.
     ///
-    /// An earlier leader may have noticed that the clocks were set back. A reading from before that
-    /// would look as if they had jumped forward again.
+    /// The clock must be compared after this instant, because an earlier leader may have noticed
+    /// that the clocks were set back. A reading from before that change would look as if the clocks
+    /// had jumped forward again.
     fn stamping_since(&self) -> Instant {
         let term = self
             .raft
@@ -255,7 +256,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
                         self.entry_time.record_parked(committed.elapsed(), entries);
                     }
                 };
-                // Parking lets more proposals in, so they need an estimate before this batch ends.
+                // Estimate the time per entry now. Parking lets more proposals in, and admitting
+                // them needs an estimate before this batch ends.
                 if callers.len() < count {
                     record_applied(entries - callers.len());
                 }
@@ -355,8 +357,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Member for Writer<C, SM> {
                 prompt_proposals += batch.commands.len();
             }
             let mut written = Box::pin(Arc::clone(&self).write_batch(batch));
-            // Poll the write once here, so that batches reach the Raft in order. A cycle with many
-            // groups would otherwise use up the task's budget.
+            // Poll the write once here, so that batches reach the Raft in order. The poll is
+            // unconstrained, because a cycle with many groups would otherwise use up the task's
+            // cooperative budget.
             if unconstrained(written.as_mut()).now_or_never().is_none() {
                 batches.push(written);
             }

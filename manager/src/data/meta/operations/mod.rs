@@ -29,7 +29,8 @@ pub const RUNNING_MAX: usize = 256;
 /// The number of ended operations whose outcomes are kept.
 pub const ENDED_MAX: usize = 64;
 
-/// The first protocol version in which the log decides whether an operation may begin.
+/// The first protocol version in which every node checks whether an operation may begin when it
+/// applies the command.
 const CHECKS_SINCE: u16 = 8;
 
 /// The recorded operations of a cluster.
@@ -40,7 +41,7 @@ pub struct Operations {
     pub last_id: u64,
     /// The operations in progress, oldest first.
     pub running: Vec<Operation>,
-    /// The latest [`ENDED_MAX`] operations that have ended, in the order in which they did.
+    /// The latest [`ENDED_MAX`] operations that have ended, in the order in which they ended.
     pub ended: VecDeque<(Operation, Outcome)>,
     /// The latest repair of each group that has ever lost its majority, by group ID.
     pub repaired: BTreeMap<u64, Repaired>,
@@ -85,11 +86,11 @@ impl fmt::Display for Outcome {
 #[non_exhaustive]
 pub enum OperationCommand {
     /// Records an operation and applies its first stage, unless the same operation is in progress.
-    /// Two repairs are the same if the later one names no further node.
+    /// A repair is a duplicate if the running repair already covers all of its nodes.
     ///
     /// Since protocol version 8, the command has no effect if any operation has begun after `seen`,
-    /// because the proposer's checks did not cover that one. A node can also be part of only one
-    /// addition, removal or replacement.
+    /// because the proposer's checks did not cover that operation. A node can also be part of only
+    /// one addition, removal or replacement.
     Begin {
         /// The [latest ID](Operations::last_id) that the proposer knew. A command that is applied
         /// twice has no effect the second time, even if the operation has ended in between.
@@ -117,8 +118,8 @@ pub enum OperationCommand {
     Create(Vec<NewGroup>),
     /// Deletes the groups with these names and IDs.
     Retire(Vec<(GroupName, u64)>),
-    /// Records the node from which a repair continues each of some groups. Only the repair's first
-    /// choice for a group has an effect.
+    /// Records, for each group in `sources`, the node whose data the group continues with after a
+    /// repair. Only the repair's first choice for a group has an effect.
     Continue {
         /// The repair's ID.
         id: u64,
@@ -242,8 +243,9 @@ impl MetaState {
         self.protocol >= Some(PROTOCOL_SWITCHES_SINCE)
     }
 
-    /// Returns whether the log enforces the rules of protocol version 8 for beginning an operation.
-    /// Until then, a command must have the same effect on older nodes.
+    /// Returns whether the rules of protocol version 8 for beginning an operation are enforced when
+    /// a command is applied. They are not enforced before the cluster has switched to that version,
+    /// because a command must have the same effect on older nodes.
     pub(crate) fn checks_operations(&self) -> bool {
         self.protocol >= Some(CHECKS_SINCE)
     }
@@ -269,8 +271,8 @@ impl MetaState {
         matches!(standing, Some(NodeStanding::Joining | NodeStanding::Member))
     }
 
-    /// Returns whether a change that is in progress takes the vote of `node` in `group`, although
-    /// the group's record may still list the node as a voter.
+    /// Returns whether a change that is in progress removes `node` from the voters of `group`,
+    /// although the group's record may still list the node as a voter.
     pub(crate) fn is_losing_vote(&self, group: &GroupName, node: u64) -> bool {
         let is_rebuilt = match self.operations.rebuild_in(group) {
             Some(Intent::Rebuild { node: rebuilt, .. }) => *rebuilt == node,

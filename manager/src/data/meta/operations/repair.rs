@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::Intent;
 use crate::data::meta::{GroupRole, MetaRefusal, MetaState, NodeStanding};
 
-/// The first protocol version in which a repair can neither be cancelled nor be replaced by its own
-/// repetition, and in which its requests name the outvoted replicas.
+/// The first protocol version in which a repair is final: it cannot be cancelled, and repeating the
+/// request does not replace it. From this version on, the requests of a repair also name the
+/// outvoted replicas.
 pub(crate) const FINAL_REPAIRS_SINCE: u16 = 8;
 
 /// The record of a group that was continued without its majority, and may have lost writes.
@@ -22,14 +23,16 @@ pub struct Repaired {
 }
 
 impl MetaState {
-    /// Returns whether the log enforces that a repair is final. Until then, only the proposers do,
-    /// because a command must have the same effect on older nodes.
+    /// Returns whether the rule that a repair is final is enforced when a command is applied.
+    /// Before protocol version 8, only the proposers enforce the rule, because a command must have
+    /// the same effect on older nodes.
     pub(crate) fn has_final_repairs(&self) -> bool {
         self.protocol >= Some(FINAL_REPAIRS_SINCE)
     }
 
-    /// Extends a request for a repair by the nodes of the repair that is in progress. That repair's
-    /// backup is kept unless its node is lost too, so the sources stay the same.
+    /// Adds the nodes of the running repair to a new repair `request`. The request also takes over
+    /// the running repair's backup, so that the sources stay the same, unless the node that holds
+    /// the backup is lost too.
     pub(crate) fn with_running_repair(&self, mut request: Intent) -> Intent {
         if let Intent::Repair { nodes, backup } = &mut request
             && let Some(running) = self.operations.repair()
@@ -56,7 +59,8 @@ impl MetaState {
             entry.standing = NodeStanding::Removed;
             let is_registered = entry.seated;
             for group in self.groups.values_mut() {
-                // The node may have bootstrapped the group, which must never happen twice.
+                // Mark the group as bootstrapped, because the lost node may have done that already,
+                // and a group must never be bootstrapped twice.
                 if is_registered && group.founder == node {
                     group.founded = true;
                 }
