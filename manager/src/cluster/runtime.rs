@@ -138,8 +138,8 @@ impl ClusterRuntime {
 
         cluster.spawn(removed_peers::ban(Arc::clone(&cluster)));
         runtime.roster.seed();
-        // The stored state may list more members than the configuration. The roster accepts connections
-        // once it has those too.
+        // The stored state may list more members than the configuration. Incoming connections wait
+        // until the roster has those members too, or until `wait` has passed.
         let wait = if startup.blank {
             Duration::ZERO
         } else {

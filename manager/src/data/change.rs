@@ -56,7 +56,8 @@ impl GroupGoal {
 /// members, and the former ones become learners.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JointChange {
-    /// The voters from which the change was planned. It is refused if the group has others.
+    /// The voters from which the change was planned. The change is refused if the group's current
+    /// voters differ.
     pub(crate) from: BTreeSet<u64>,
     pub(crate) to: BTreeSet<u64>,
 }

@@ -27,7 +27,7 @@ pub enum Timing {
     /// [`failure_timeout_min`](crate::RaftManagerConfig::failure_timeout_min), or for about six
     /// round trips if that is longer. It is also replaced if a majority of the voters finds that it
     /// repeatedly responds much later than usual. The timeouts in a group's openraft config apply
-    /// only towards nodes that use fixed timing.
+    /// only to peers that use fixed timing.
     ///
     /// openraft's own timers are switched off, which has these consequences:
     ///
@@ -162,14 +162,15 @@ pub struct RaftManagerConfig {
     /// leader, before the node is [not ready](crate::health::Health::is_ready).
     ///
     /// Defaults to 3.5 s, so that a failure is reported within 5 s. While a majority of the group's
-    /// voters responds, the time that a failover takes is added.
+    /// voters responds, this period is extended by the time that a failover takes.
     pub health_grace: Duration,
     /// How long an operation on a [watched disk](crate::RaftManager::watch_disk) may take before
     /// the node is not ready and transfers its leaderships. The operation itself continues.
     /// Defaults to 4 s.
     pub disk_deadline: Duration,
     /// The free space in bytes below which a [watched disk](crate::RaftManager::watch_disk) refuses
-    /// new data. Writes resume once an eighth more is free. Zero disables the reserve.
+    /// new data. Writes resume once the free space exceeds this reserve by an eighth. Zero disables
+    /// the reserve.
     ///
     /// Defaults to `None`, which reserves 1 GiB, or a third of a disk that is smaller than 3 GiB.
     pub disk_reserve_bytes: Option<u64>,
@@ -185,17 +186,17 @@ pub struct RaftManagerConfig {
     /// report their log sizes. Defaults to 1 GiB. With `StoredGroup`, a transfer that makes progress
     /// keeps the entries that it needs even beyond this limit, unless the disk is low on space.
     pub catch_up_bytes_max: u64,
-    /// The total size in bytes of the old log entries that this node keeps, so that a follower which
-    /// was away can catch up without a copy. Each group keeps up to as many bytes as its state has,
-    /// and all groups together use at most a quarter of the free space above the disk's reserve.
-    /// Each entry also takes 12 bytes of memory.
+    /// The total size in bytes of the old log entries that this node keeps, so that a follower
+    /// which was away can catch up without a copy of the whole state. Each group keeps up to as
+    /// many bytes as its state has, and all groups together use at most a quarter of the free space
+    /// above the disk's reserve. Each entry also takes 12 bytes of memory.
     ///
     /// Defaults to 1 GiB, and applies to groups that [report their copies](crate::GroupSpec::copies).
     pub log_retention_bytes: u64,
     /// The total size in bytes of the entries that this node's replicas have committed but not yet
-    /// applied. A replica that has used up its part accepts no more entries or proposals until its
-    /// state machine has caught up. The entries that are already in flight may exceed the limit.
-    /// Defaults to 128 MiB, and applies to groups that report their log sizes.
+    /// applied. A replica that has used up its share of this limit accepts no more entries or
+    /// proposals until its state machine has caught up. The entries that are already in flight may
+    /// exceed the limit. Defaults to 128 MiB, and applies to groups that report their log sizes.
     pub backlog_bytes_max: u64,
     /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by
     /// itself once every node runs it. Defaults to `false`. Use the same setting on all nodes.

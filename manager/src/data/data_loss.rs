@@ -55,7 +55,8 @@ pub struct GroupRecovery {
     pub voters: BTreeSet<u64>,
     /// All copies of the group.
     pub copies: Vec<GroupCopy>,
-    /// The nodes whose copy is known to differ from that of a majority, or has a digest that fails.
+    /// The nodes whose copy is known to differ from that of a majority, or fails to compute its
+    /// digest.
     pub outvoted: BTreeSet<u64>,
     /// The nodes whose copy differs from another replica, without a majority for either. Only a repair
     /// reports them.
@@ -80,7 +81,7 @@ pub enum DeletedCopy {
     Damaged,
     /// The operator has [discarded](crate::recovery::StoppedNode::discard) the group.
     Discarded,
-    /// The copy is [outvoted](GroupRecovery::outvoted), and a file has another one.
+    /// The copy is [outvoted](GroupRecovery::outvoted), and a backup or an export has another copy.
     Outvoted,
 }
 

@@ -7,7 +7,8 @@ use tokio::task::JoinError;
 /// The groups that this node stores, and the groups that it has left.
 pub(super) const GROUPS: &str = "groups";
 
-/// The groups in which this node has caught up after a restore, until it has done so in all of them.
+/// The groups in which this node has caught up after a restore. The list is cleared once the node
+/// has caught up in all its groups.
 pub(super) const RESTORE: &str = "restore";
 
 /// The addresses that this node last reported to the cluster, one per line.

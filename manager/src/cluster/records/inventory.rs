@@ -33,7 +33,8 @@ pub(in crate::cluster) struct Inventory {
     /// Whether every earlier incarnation of this node kept the record up to date. If not, the node
     /// may have left groups that the record does not list.
     complete: bool,
-    /// If the record was lost, the deleted groups that have been accounted for since.
+    /// The IDs of the deleted groups that `release` or `forgotten` has already handled. This is
+    /// `None` unless the record on disk was lost.
     swept: Option<Mutex<BTreeSet<u64>>>,
     /// The groups that this incarnation has left without deleting their data, by ID.
     retained: Mutex<BTreeMap<u64, GroupName>>,

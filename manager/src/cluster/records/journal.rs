@@ -45,8 +45,8 @@ impl Journal {
     }
 
     /// Returns the record of an operation that is unfinished, or after which the node has not
-    /// started. A process that is killed just after it has finished looks unfinished to the
-    /// operator, so both kinds of operation can be repeated.
+    /// started. Both kinds can be repeated, because an operation looks unfinished to the operator
+    /// if its process is killed just after finishing.
     pub(crate) fn repeatable(directory: &StoppedIncarnation) -> Result<Option<Self>, FileError> {
         let Some(text) = directory.kept(Self::FILE)? else {
             return Ok(None);

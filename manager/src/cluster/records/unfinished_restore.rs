@@ -37,8 +37,8 @@ pub(crate) fn unfinished_restore(
     Ok(parse(directory.kept(RESTORE)?))
 }
 
-/// Stores the groups that have `caught_up`, or that no restore is unfinished. Returns `false` if the
-/// file could not be written.
+/// Stores the groups that have `caught_up`. `None` records that no restore is unfinished. Returns
+/// `false` if the file could not be written.
 pub(in crate::cluster) async fn store(
     transport: &TransportHandle,
     caught_up: Option<&BTreeSet<u64>>,

@@ -89,8 +89,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 }
             }
         };
-        // The node follows no leader until both have learned their floor, so neither can catch
-        // up before the other has started.
+        // Run the rejoin and the restore concurrently. The node follows no leader until both have
+        // learned their floor, so neither can catch up before the other has started.
         tokio::join!(rejoining, repairing);
     }
 
@@ -229,13 +229,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
 
         self.give_up_leadership().await?;
         let point = remote.read_point(cluster.ask_deadline()).await;
-        // An election may have been in flight.
+        // Check again, because this node may have won an election that was in flight.
         self.give_up_leadership().await?;
         Ok(point?)
     }
 
-    /// Ends a leadership that this node has won before its restore was detected, and fails if there
-    /// was one. It may have been elected by other restored nodes, or by a membership that has changed since.
+    /// Steps down if this node became the leader before its restore was detected, and returns an
+    /// error in that case. The node may have been elected by other restored nodes, or by a
+    /// membership that has changed since.
     async fn give_up_leadership(&self) -> Result<(), FloorError> {
         let raft = &self.group.inner.raft;
         let restore = raft.restrictions.restore.as_ref();

@@ -19,7 +19,8 @@ use crate::plan::restore::{Finding, Replica, Sighting, decide};
 
 /// The facts that a replica keeps from one decision to the next.
 struct Election<L> {
-    /// Whether the replica has entered the term of the fork.
+    /// Whether the replica has moved to the much higher term in which the group continues without a
+    /// majority that is known to have every committed entry.
     has_forked: bool,
     seen: Option<Sighting<L>>,
 }
@@ -44,7 +45,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 last: point.log_id().clone(),
                 node: None,
             });
-            // The leader may fail before it has sent the entries.
+            // Limit the wait, because the leader may fail before it has sent the entries.
             let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
             let has_stopped = reached.await == Ok(false);
             if has_stopped {
@@ -92,7 +93,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         }
         let (outcome, permission) = decide(cluster.me(), &own, &findings, &mut election.seen);
 
-        // A group without any log has no history to leave, and must stay empty for its bootstrap.
+        // Do not fork a group without any log. It has no history to abandon, and must stay empty
+        // for its bootstrap.
         let forks = permission
             .as_ref()
             .is_some_and(|permission| permission.newest.is_some());
@@ -114,7 +116,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let id = self.group.id().get();
         let outcomes = &cluster.progress.restore.outcomes;
         let is_new = outcomes.send_if_modified(|outcomes| {
-            // The operator must still learn which writes the election has given up.
+            // Do not overwrite `Continues` with `Led`, because the operator must still learn which
+            // writes the election has discarded.
             let has_continued = matches!(outcomes.get(&id), Some(RestoreOutcome::Continues { .. }));
             if has_continued && outcome == RestoreOutcome::Led {
                 return false;
@@ -144,7 +147,7 @@ fn finding<C: RaftTypeConfig>(
 ) -> Finding<LogIdOf<C>> {
     match holding {
         Ok(Holding::Running(state)) => match replica::<C>(&state) {
-            // An empty replica does not know that it votes.
+            // Count an empty replica as a voter, because it cannot know whether it is one.
             Some(replica) if replica.voters.contains(&node) || replica.history.last.is_none() => {
                 Finding::Voter(replica)
             }

@@ -40,7 +40,8 @@ use crate::observation::peers::Trouble;
 use crate::requests::control::Close;
 use crate::{ClusterError, FactoryError, GroupName, OperationError};
 
-/// The floor that is recorded for a group when the entry that this node must reach is not known.
+/// The value that is recorded for a group whose floor is not known. The floor is the log entry that
+/// this node must reach to rejoin the group.
 const UNKNOWN_FLOOR: &str = "";
 
 /// Opens and deletes replicas for the cluster. The methods are those of the application's
@@ -222,7 +223,7 @@ impl Replicas {
         let Some(own) = state.nodes.get(&cluster.me()) else {
             return false;
         };
-        // The local replica may have an outdated membership.
+        // Ask the group's leader, because the local replica may have an outdated membership.
         let Ok(client) = cluster.directory.placed(group) else {
             return false;
         };
@@ -323,8 +324,9 @@ impl Replicas {
             let state = cluster.meta.state();
             let known = state.groups.get(name).is_some_and(|group| group.id == id);
             if !known || !state.is_joining_or_member(cluster.me()) {
-                // This node never rejoins, but after a restart it may replay a state in which the
-                // group exists and it still has a role, and open the group with an empty log.
+                // Record the departure although this node never rejoins. After a restart, the node
+                // may replay a state in which it still has a role in the group, and open the group
+                // with an empty log.
                 self.inventory
                     .record_left(cluster, id, name, UNKNOWN_FLOOR)
                     .await;
@@ -339,7 +341,8 @@ impl Replicas {
             if cluster.has_role(name, id) {
                 return false;
             }
-            // A node that has not learned its floor since it last left has acknowledged nothing.
+            // The leader's confirmation is not needed if this node has not learned its floor since
+            // it last left, because the node has acknowledged nothing since then.
             let lacks_floor = self.inventory.has_left(id) == Left::Noted(UNKNOWN_FLOOR.to_owned());
             if !lacks_floor && !self.is_removed_from(name).await {
                 return false;
@@ -362,7 +365,8 @@ impl Replicas {
 
         let mut ended = cluster.local.stop_group(name).await;
         while matches!(ended, Err(OperationError::Timeout { .. })) {
-            // The group may still write, which must not happen after the deletion.
+            // Keep waiting, because the group may still write, and must not do so after its data
+            // has been deleted.
             let busy = cluster.factory_error(name, "its state machine is still applying entries");
             cluster.set_group_problem(name, Some(busy.to_string()));
             ended = group.shutdown().await;

@@ -51,7 +51,7 @@ impl Placement {
                 bootstrapped = bootstrap.run(&state).await;
             }
             let groups = state.groups.len();
-            // The next change would have to copy a state that is still in use.
+            // Release the state before waiting, so that the next change does not have to copy it.
             drop(state);
             pause_after_scan(Scan::Records, groups).await;
             tokio::select! {
@@ -134,14 +134,15 @@ impl Placement {
         for (id, name) in self.inventory.release(&state.retired) {
             self.replicas.delete(name, id);
         }
-        // The cluster state keeps only the ID of a deleted group.
+        // Use a placeholder name, because the cluster state keeps only the ID of a deleted group.
         if let Ok(name) = GroupName::single("deleted") {
             for id in self.inventory.forgotten(&state.retired) {
                 self.replicas.delete(name.clone(), id);
             }
         }
         for (id, name) in self.inventory.stored() {
-            // No group relies on a node that has left it and does not know its floor.
+            // A group does not rely on a node that has left it and has not learned its floor (the
+            // log entry that the node must reach to rejoin).
             let lacks_floor = self.inventory.has_left(id) == Left::Noted(UNKNOWN_FLOOR.to_owned());
             let is_abandoned = || lacks_floor && !self.cluster.has_role(&name, id);
             if state.retired.contains(&id) || is_abandoned() {

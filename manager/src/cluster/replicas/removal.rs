@@ -2,8 +2,8 @@
 //! connections. A removed node is no longer in any group, so it cannot learn of the removal through
 //! Raft.
 //!
-//! One peer may be wrong, for example because it runs on a copy from a drill in which this node was
-//! removed. Its report then closes only its own link.
+//! A single peer may be wrong, for example because it runs on a copy of the data from a drill in
+//! which this node was removed. An unconfirmed report therefore closes only the link to that peer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ fn is_confirmed(state: &MetaState, me: u64, reporters: &BTreeSet<u64>) -> bool {
     let is_member = state.standing(me) == Some(NodeStanding::Member);
     let has_two_peers = state.admitted().count() > 2;
     let needed = if is_member && has_two_peers { 2 } else { 1 };
-    // The word of a peer that has since been removed would count as that of the only one left.
+    // Ignore peers that have since been removed. If only one peer is left, a removed peer's report
+    // would otherwise be enough on its own.
     let reports = reporters
         .iter()
         .filter(|&&peer| state.standing(peer) != Some(NodeStanding::Removed))
@@ -90,8 +91,9 @@ fn reporter(cluster: &Cluster, event: &Event) -> Option<u64> {
             code: CloseCode::Removed,
             ..
         } => Some(peer.get()),
-        // The node that removes a peer also sees the link go down with this code. After a crash, its
-        // roster may know of the removal before its cluster state does.
+        // Ignore the event if the peer is the removed node, because both ends see the link go down
+        // with this code. Check the roster, which after a crash may know of the removal before the
+        // cluster state does.
         Event::LinkDown {
             peer,
             code: Some(CloseCode::Removed),

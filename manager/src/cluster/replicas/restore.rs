@@ -1,9 +1,9 @@
 //! Decides when a node that was restored from an older copy of its data has caught up.
 //!
-//! The transport reports the restore when a peer refuses the node, which is after its groups have
-//! started, and before any peer that knows of the restore admits it. From then on, the rejoin rule
-//! restricts every group until it has caught up with its leader. If a group has no leader, an
-//! operator can [force] the restore, which lets the replica help to elect one.
+//! The transport reports the restore when a peer refuses the node. That happens after the node's
+//! groups have started, but before any peer that knows of the restore admits the node. From then
+//! on, the rejoin rule restricts every group until it has caught up with its leader. If a group has
+//! no leader, an operator can [force] the restore, which lets the replica help to elect one.
 //!
 //! The copy does not show which groups the node joined later. The restore therefore ends only when
 //! the node has caught up in every group that the current state of `meta` assigns to it.
@@ -62,7 +62,8 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
         if let Ok(state) = cluster.current_state(cluster.ask_deadline()).await
             && has_caught_up(cluster, inventory, &state)
         {
-            // The node may have joined and left any other group after the copy was taken.
+            // Mark every other group as left, because the node may have joined and left any of them
+            // after the copy was taken.
             let mark_as_left = |record: &mut Record| {
                 for id in other_groups(cluster, &state) {
                     if !record.stored.contains_key(&id) {
@@ -76,7 +77,8 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
             cluster.set_group_problem(&cluster.meta_name, None);
             stored = None;
             let is_cleared = unfinished_restore::store(cluster.transport(), None).await;
-            // One of those groups may have been opened in the meantime.
+            // Check again, because a group that was marked as left may have been opened in the
+            // meantime.
             if is_cleared && has_caught_up(cluster, inventory, &state) {
                 return;
             }
@@ -95,7 +97,8 @@ pub(crate) async fn force(
     if restore.phase() == RestorePhase::Normal {
         return Err(FinishRestoreError::NotRestored { node });
     }
-    // A refusal is remembered for minutes, but the peer may have been stopped since.
+    // Redial first, because a refusal is remembered for minutes, and the peer may have been stopped
+    // since.
     redial_refusing_peers(cluster);
     await_dials(cluster, deadline.min(cluster.ask_deadline())).await;
     let peers: BTreeSet<_> = refusing_peers(cluster).map(NodeId::get).collect();
@@ -147,7 +150,7 @@ fn refusing_peers(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
         .filter(|peer| cluster.refusal_of(peer.get()) == Some(LinkRefusal::ThisNodeIsStale))
 }
 
-/// Dials the peers that have refused this node again.
+/// Redials the peers that have refused this node.
 fn redial_refusing_peers(cluster: &Cluster) {
     for peer in refusing_peers(cluster) {
         cluster.transport().unpark(peer);

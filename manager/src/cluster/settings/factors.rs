@@ -31,7 +31,8 @@ pub(crate) fn record(
 }
 
 /// Records the configured factor of each family that has no factor yet, unless that would delete
-/// replicas. Only an operator may decide that, and not the settings of whichever node leads.
+/// replicas. Only an operator may decide to delete replicas. The settings of whichever node happens
+/// to lead must not cause that.
 pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), ClusterError> {
     for (family, &replicas) in &cluster.spec.replication {
         let deadline = Instant::now() + cluster.config().step_timeout;

@@ -1,9 +1,10 @@
 //! Switches the cluster to a new release of the application and to a new protocol version, and keeps
 //! older nodes out afterwards.
 //!
-//! Each switch is a command in the meta group. Each node also stores what is active in files,
-//! because its meta state is outdated for a moment after every restart. The protocol version always
-//! comes first, so a node that knows of a release also knows of the version that came with it.
+//! Each switch is a command in the meta group. Each node also stores the active release and
+//! protocol version in files, because its meta state is outdated for a moment after every restart.
+//! The protocol version is always switched first, so a node that knows of a release also knows of
+//! the version that came with it.
 //!
 //! A node with an older protocol version would apply the meta group's log by older rules. Versions up
 //! to 0.1.5 do not notice that themselves, so the other nodes refuse them during the handshake.
@@ -70,7 +71,8 @@ impl Switches {
 }
 
 fn stored<T: FromStr>(transport: &TransportHandle, file: &str) -> Option<T> {
-    // The meta group's log repairs a file that is missing or damaged.
+    // Ignore a missing or damaged file, because it is rewritten when the meta group's log is
+    // applied.
     let Ok(Some(text)) = transport.kept(file) else {
         return None;
     };
@@ -242,7 +244,8 @@ pub(crate) fn record(
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
         let state = cluster.current_state(deadline).await?;
-        // An operator often calls just after a restart, when some links are still coming up.
+        // Give unreachable nodes some time to connect, because an operator often calls just after a
+        // restart, when some links are still coming up.
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let patience = half.min(cluster.config().step_timeout);
         let is_offer = matches!(command, ReleaseCommand::Offer(_));
@@ -268,7 +271,7 @@ pub(crate) fn record(
                 }
                 Ok(_) => {}
                 Err(error) if is_new_release || is_offer => return Err(error),
-                // An operator can end a hold while a node is down.
+                // Only log the error, so that an operator can end a hold while a node is down.
                 Err(error) => tracing::warn!(
                     target: "quicraft::cluster", node = cluster.me(), %error,
                     "cannot switch to protocol version {PROTOCOL_VERSION} yet"
@@ -285,8 +288,8 @@ pub(crate) fn record(
 }
 
 /// Returns whether this node should try to switch the cluster to its own release and protocol
-/// version. An application without a release number has no way to plan a switch, so it keeps the
-/// option of a rollback until an operator gives that up.
+/// version. An application without a release number has no way to plan a switch, so this
+/// returns `false` for it. A rollback then stays possible until an operator makes the switch.
 fn is_pending(cluster: &Cluster) -> bool {
     let state = cluster.meta.state();
     let own = cluster.transport().release();

@@ -25,7 +25,8 @@ pub(crate) fn record_zones(
     Box::pin(async move {
         let command = MetaCommand::Zones(command);
         let state = cluster.current_state(deadline).await?;
-        // A refused command would stay in the log without marking the cluster as using zones.
+        // Check the command before proposing it, because a refused command would stay in the log
+        // without marking the cluster as using zones.
         state.check(&command)?;
         if state.zones.is_none() {
             check_upgraded(cluster, &state)?;

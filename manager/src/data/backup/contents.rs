@@ -55,8 +55,8 @@ pub struct BackupHeader {
     /// export by a release before 0.1.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// The IDs of the groups whose replica in an export is outvoted, or has a digest that fails. Releases
-    /// before 0.1.6 do not record them.
+    /// The IDs of the groups whose replica in an export is outvoted, or fails to compute its
+    /// digest. Releases before 0.1.6 do not record them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub outvoted: BTreeSet<u64>,
 }
@@ -200,7 +200,8 @@ impl GroupSnapshot {
         }
     }
 
-    /// Creates the snapshot of a group that has the Raft state `raft`, without bytes so far.
+    /// Creates the snapshot of a group that has the Raft state `raft`. The snapshot has no bytes
+    /// until `with_data` adds them.
     pub(crate) fn of<C: RaftTypeConfig>(
         name: GroupName,
         id: GroupId,
@@ -234,7 +235,8 @@ impl GroupSnapshot {
     }
 }
 
-// The readers and writers are generic, so they would compile the codecs of these two types again.
+// These functions are not generic, so the codecs of these two types are compiled only once. The
+// generic readers and writers would otherwise compile them again.
 impl BackupHeader {
     pub(super) fn encode(&self) -> io::Result<Bytes> {
         encode_own(self)

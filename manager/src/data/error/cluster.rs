@@ -273,7 +273,7 @@ pub enum ClusterError {
         node: u64,
         /// The number of replicas that have not moved yet.
         remaining: usize,
-        /// The first of their groups.
+        /// The first group that has such a replica.
         group: Option<GroupName>,
     },
     /// The [operation](crate::operations) that the call waited for was cancelled, or has failed on

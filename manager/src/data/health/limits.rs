@@ -15,8 +15,9 @@ pub const FORMATION_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a node measures the memory and the file descriptors of its process: 2 s.
 pub const RESOURCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long after its start a node stays unready while it lacks a link to a member that its peers reach: 35 s.
-/// That outlasts a name that is cached for 30 s, and keeps a broken link from holding the node back for good.
+/// How long after its start a node stays unready while it lacks a link to a member that its peers
+/// reach: 35 s. That is long enough for a DNS record that is cached for 30 s to expire. The limit
+/// ensures that a broken link cannot keep the node unready forever.
 pub const LINK_WAIT_MAX: Duration = Duration::from_secs(35);
 
 /// How long a disk operation may take before the node is no longer live: 60 s. A network volume

@@ -30,7 +30,7 @@ pub struct Health {
     /// The groups on this node that have no known leader or no recent evidence of a quorum, sorted
     /// by name. Unlike [`Reason::NoQuorum`], this includes groups that are holding an election.
     pub groups_without_leader: Vec<GroupName>,
-    /// Whether the reasons concern only some groups, and leave this node as good as the others.
+    /// Whether the reasons affect only some groups, in a way that lets this node stay ready.
     pub(crate) is_confined: bool,
     /// Whether the groups that have failed would fail again after a restart.
     pub(crate) is_restart_futile: bool,
@@ -42,15 +42,16 @@ impl Health {
     /// A node stays ready during a normal election. It also stays ready when it is low on disk
     /// space, because it still serves reads and the deletes that free space.
     ///
-    /// The trouble of some groups makes a node of a cluster unready only if most nodes are better
-    /// off, if it has no other group to serve, or if it has just started and other nodes serve those
-    /// groups. Check [`reasons`](Self::reasons) to learn whether every group is healthy.
+    /// In a cluster, a problem in some groups makes a node unready only if other nodes serve those
+    /// groups and most nodes have no such problem, if the node has no other group to serve, or if
+    /// it has just started and other nodes serve those groups. Check [`reasons`](Self::reasons) to
+    /// learn whether every group is healthy.
     pub fn is_ready(&self) -> bool {
         self.is_confined || !self.reasons.iter().any(Reason::affects_readiness)
     }
 
-    /// Returns `false` if restarting the process may help. That is not the case for a group that has
-    /// also failed on another node, or that failed while this node started.
+    /// Returns `false` if restarting the process may help. A restart is not expected to help a
+    /// group that has also failed on another node, or that failed while this node started.
     pub fn is_live(&self) -> bool {
         let restart_may_help = self.reasons.iter().any(|reason| match reason {
             Reason::GroupFailed { .. } if self.is_restart_futile => false,
@@ -178,8 +179,8 @@ pub enum Reason {
         is_outvoted: bool,
     },
     /// Most of this node's configured members belong to another cluster, so this node's data may
-    /// have a different history. That happens if it was restored or recovered, but they kept their
-    /// old data. The node refuses all proposals and reads meanwhile.
+    /// have a different history. That happens if this node was restored or recovered, but those
+    /// members kept their old data. The node refuses all proposals and reads meanwhile.
     OtherCluster {
         /// The IDs of those members, sorted.
         nodes: Vec<u64>,
@@ -235,7 +236,7 @@ pub enum Reason {
         /// The first few files, each with its problem.
         detail: String,
     },
-    /// A resource is running out. This alone refuses no request.
+    /// A resource is running out. This alone does not make the node refuse requests.
     LowResource {
         /// The resource.
         resource: Resource,

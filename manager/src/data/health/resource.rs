@@ -18,7 +18,8 @@ pub enum Resource {
     Descriptors,
 }
 
-/// A warning ends only this many percentage points below the level at which it begins.
+/// A warning ends only when the usage falls this many percentage points below the level at which
+/// the warning begins.
 const HYSTERESIS_PERCENT: u64 = 3;
 
 impl Resource {
@@ -31,7 +32,8 @@ impl Resource {
         }
     }
 
-    /// Returns whether the node warns of `usage`. `was_low` is whether it has done so until now.
+    /// Returns whether the node warns of `usage`. `was_low` is whether the warning is already
+    /// active.
     pub(crate) fn is_low(self, usage: Usage, was_low: bool) -> bool {
         let level = match self {
             Self::Inodes => 90,

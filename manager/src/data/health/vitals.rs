@@ -176,7 +176,8 @@ impl Vitals {
         !is_unserved
     }
 
-    /// Returns whether the node reports that it could not open its replica of `group` after a restart.
+    /// Returns whether the node reports that it may be unable to open its replica of `group` if it
+    /// restarts.
     pub(crate) fn may_not_reopen(&self, group: &GroupName) -> bool {
         if self.credential_error.is_some() {
             return true;

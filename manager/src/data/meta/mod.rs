@@ -61,8 +61,9 @@ impl Meta {
     pub fn apply(&self, command: &MetaCommand) -> MetaReply {
         let mut reply = MetaReply::Done;
         self.state.send_if_modified(|state| {
-            // Every group causes one such command, so copying the state for each of them would make
-            // bootstrap quadratic. The command is never refused for a group that the state lists.
+            // Apply `GroupFounded` in place. Every group causes one such command, so copying the
+            // state for each of them would make bootstrap quadratic. This is safe, because the
+            // command is never refused for a group that the state lists.
             if completes_bootstrap(state, command) {
                 return Arc::make_mut(state).apply(command).is_ok();
             }

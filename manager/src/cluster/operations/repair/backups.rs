@@ -19,7 +19,8 @@ use crate::cluster::{AskError, Cluster};
 use crate::data::backup::{BackupError, BackupFile, BackupHeader, BackupKind, BackupProgress};
 use crate::lock::lock;
 
-/// The number of files that are being verified or are remembered. The oldest gives way to a new one.
+/// The maximum number of files that are being verified or are remembered. A new file evicts the
+/// oldest one.
 const FILES_MAX: usize = 4;
 
 /// How long a verified file is trusted. That leaves an operator the time to read the plan.
@@ -110,7 +111,7 @@ impl Backups {
     /// Returns the verification of a file, and starts it if necessary.
     fn reading(&self, cluster: &Cluster, path: &str, header: BackupHeader) -> Reading {
         let mut files = lock(&self.files);
-        // The channel closes when the file is no longer trusted.
+        // Drop the expired files. A file's channel closes when the file is no longer trusted.
         files.retain(|file| file.reading.has_changed().is_ok());
         if let Some(known) = files
             .iter()

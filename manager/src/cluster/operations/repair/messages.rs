@@ -58,7 +58,8 @@ pub(crate) struct Inspect {
     pub(crate) positions: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The response to [`Inspect`]. Since protocol version 8, [`Inspection::outvoted`] follows it.
+/// The response to [`Inspect`]. Since protocol version 8, [`Inspection::outvoted`] follows it on
+/// the wire.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Inspection {
     /// A lost node that can still reach this node. No replica is inspected in that case.
@@ -67,8 +68,8 @@ pub(crate) struct Inspection {
     pub(crate) replicas: BTreeMap<u64, Result<Inspected, NotInspected>>,
 }
 
-/// A request to take over the groups for which a repair has chosen this node. Since protocol version
-/// 8, the [`NewestLogs`] of each group follow it.
+/// A request to take over the groups for which a repair has chosen this node. Since protocol
+/// version 8, the [`NewestLogs`] of each group follow it on the wire.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TakeOver {
     pub(crate) operation: u64,
@@ -76,8 +77,8 @@ pub(crate) struct TakeOver {
     pub(crate) positions: BTreeMap<u64, Bytes>,
 }
 
-/// Returns whether the link to `node` has the messages of protocol version 7. If the link changes
-/// before the request is sent, a message cannot be decoded, and the repair asks again.
+/// Returns whether the link to `node` uses the message formats of protocol version 7. If the link's
+/// version changes before the request is sent, decoding fails and the repair retries.
 fn has_old_messages(cluster: &Cluster, node: u64) -> bool {
     is_before(cluster.transport(), node, FINAL_REPAIRS_SINCE)
 }

@@ -8,11 +8,12 @@
 //!    repair cannot choose two. The source makes itself the group's only voter.
 //! 4. Every group is made to match its record, which brings the other survivors back.
 //!
-//! A repair is final. It cannot be cancelled, and a request that names no further node joins it. Only
-//! the loss of more nodes begins a new operation, which keeps the backup, and which waits for the
-//! takeovers that the earlier one has started (see [`RepairService`]). Each group is decided
-//! separately. A repair fails only if the operator has to accept a greater loss than the [`plan`] has
-//! shown, because the backup is gone or further replicas have failed.
+//! A repair is final. It cannot be cancelled. A new request joins the running repair if that repair
+//! already covers all of the request's nodes. Only the loss of more nodes begins a new operation,
+//! which keeps the backup, and waits for the takeovers that the earlier repair has started (see
+//! [`RepairService`]). Each group is decided separately. A repair fails only if the operator has to
+//! accept a greater loss than the [`plan`] has shown, because the backup is gone or further
+//! replicas have failed.
 
 mod backups;
 pub(crate) mod messages;
@@ -97,7 +98,8 @@ async fn read_backup(
     node: u64,
 ) -> Result<Vec<GroupHead>, Unread> {
     let cluster = &membership.cluster;
-    // A node of version 0.1.4 responds only after it has read the whole file.
+    // Use a long timeout, because a node of version 0.1.4 responds only after it has read the whole
+    // file.
     let deadline = Instant::now() + cluster.config().change_timeout;
     if node == cluster.me() {
         return membership.repairs.backup_contents(id, deadline).await;
@@ -108,8 +110,8 @@ async fn read_backup(
         .map_err(|error| Unread::received(node, &error))
 }
 
-/// Records a repair or joins the one in progress, and carries it out. `deletions` has the failed
-/// replicas that it may delete.
+/// Records a repair or joins the one in progress, and carries it out. `deletions` maps a group to
+/// the node whose failed replica the repair may delete.
 pub(crate) async fn repair(
     membership: &Membership,
     nodes: BTreeSet<u64>,
@@ -122,7 +124,7 @@ pub(crate) async fn repair(
     let state = cluster.meta.state();
     // No ID exceeds `u64::MAX`, so only a repair that is still running can match.
     if state.operations.begun(u64::MAX, &request).is_none() {
-        // A large backup is verified after the repair has been recorded.
+        // Do not wait for a large backup here. It is verified after the repair has been recorded.
         let plan = plan_within(
             membership,
             &nodes,
@@ -131,7 +133,8 @@ pub(crate) async fn repair(
             SlowBackup::LeaveOut,
         );
         for group in Box::pin(plan).await?.groups {
-            // A replica may have failed since the plan that the operator has accepted.
+            // Delete only the replicas that the operator has accepted. Another replica may have
+            // failed since the operator saw the plan.
             if group.failed == deletions.get(&group.name).copied() {
                 rebuild_failed_replica(membership, group, options).await?;
             }
@@ -149,14 +152,14 @@ pub(crate) async fn repair(
             return Err(refused(NOT_SWITCHED));
         };
         let result = Box::pin(membership.resume(id, options)).await;
-        // A repair of more nodes has replaced this one, so follow that.
+        // If a repair of more nodes has cancelled and replaced this one, loop to join that repair.
         if cluster.meta.state().operations.outcome(id) != Some(&Outcome::Cancelled) {
             return result;
         }
     }
 }
 
-/// Records the rebuild of the replica that a plan gives up, which permits its deletion.
+/// Records a rebuild of the group's failed replica, which permits the deletion of that replica.
 async fn rebuild_failed_replica(
     membership: &Membership,
     group: GroupRecovery,
@@ -174,13 +177,13 @@ async fn rebuild_failed_replica(
         is_trusted: false,
     };
     match membership.change(node, options).begin(&intent).await {
-        // The repair then reports that it cannot help this group.
+        // Ignore a refusal. The repair later reports that it cannot help this group.
         Err(ClusterError::Refused(_)) => Ok(()),
         recorded => recorded,
     }
 }
 
-/// Carries out the repair `intent`, from wherever it has got to.
+/// Carries out the repair `intent`, resuming after the steps that are already done.
 pub(super) async fn carry_out(
     membership: &Membership,
     change: Change<'_>,
@@ -287,7 +290,7 @@ impl Repair<'_> {
             return Err(Unfinished::Skipped(reason));
         }
 
-        // The other groups are matched even while one of them waits for a node.
+        // Make the other groups match their records even while a skipped group waits for a node.
         let matched = self.match_records(state, &findings, options).await;
         if let Some(reason) = findings.reason_for(Obstacle::NodeDown) {
             return Err(Unfinished::Skipped(reason));
@@ -334,8 +337,8 @@ impl Repair<'_> {
             .await
     }
 
-    /// Asks the source of each lost group to take it over, if its replica is running by now, and the
-    /// replica that the group gives up is gone.
+    /// Asks the source of each lost group to take the group over. Skips a group if the source's
+    /// replica is not running yet, or if a failed replica still has to be deleted.
     async fn take_over(&self, lost: &[LostGroup]) -> Result<(), Unfinished> {
         let state = self.cluster.meta.state();
         let mut assignments = BTreeMap::<u64, Assignment>::new();
@@ -401,7 +404,8 @@ impl Repair<'_> {
             .map(|name| (name.clone(), name.clone()))
             .collect();
         let matched = each_group(names, cluster.config().parallelism, |name| async move {
-            // The controller finishes a move, which cannot be done while its source is outvoted.
+            // Leave moving replicas to the controller. The repair must not wait for a move, because
+            // a move cannot finish while its source is outvoted.
             let is_moving = |node| state.is_moving(&name, node) && state.is_joining_or_member(node);
             let rebuilt = match state.operations.rebuild_in(&name) {
                 Some(&Intent::Rebuild { node, .. }) => Some(node),

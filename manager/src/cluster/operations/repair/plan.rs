@@ -91,7 +91,8 @@ pub(super) async fn plan_within(
         is_final: false,
         backup: &backup,
     };
-    // A replica may be opening, and a link to a node that has just died needs a moment to end.
+    // Repeat the survey for a while before refusing, because a replica may be opening, and a link
+    // to a node that has just died takes a moment to close.
     let patience = deadline.min(cluster.ask_deadline());
     let mut findings = survey.run().await;
     while let Some(reason) = objection(&findings) {
@@ -121,7 +122,8 @@ fn objection(findings: &Findings) -> Option<String> {
     if let Some(reason) = findings.reason_for(Obstacle::Passing) {
         return Some(reason);
     }
-    // A repair that could only wait was probably given an incomplete list of nodes.
+    // Refuse a repair that would only wait for a node that is down, because the list of lost nodes
+    // is probably incomplete.
     if findings.lost.is_empty() {
         return findings.reason_for(Obstacle::NodeDown);
     }

@@ -43,9 +43,10 @@ pub(crate) struct RepairService {
     pub(super) backups: Backups,
     /// The IDs of the groups that this node is taking over, until it has finished all of them.
     ///
-    /// A takeover lists its groups before it checks that its repair is in progress, and an inspection
-    /// reports no state for a listed group. A later repair therefore either waits for the takeover, or
-    /// has ended the earlier repair in time to stop it. It can never choose a second source.
+    /// A takeover adds its groups to this set before it checks that its repair is in progress, and
+    /// an inspection reports no state for a group in the set. A later repair therefore either waits
+    /// for the takeover, or has ended the earlier repair in time to stop the takeover. The later
+    /// repair can never choose a second source.
     taking: Mutex<BTreeSet<u64>>,
 }
 
@@ -121,7 +122,8 @@ impl RepairService {
             })
     }
 
-    /// Describes the replica of one group, and starts deleting it if the repair has given it up.
+    /// Describes the replica of one group, and starts deleting the replica if it has failed and the
+    /// repair waits for its deletion.
     async fn inspect_group(
         &self,
         name: &GroupName,
@@ -172,8 +174,8 @@ impl RepairService {
         }
     }
 
-    /// Ends the repair `id` if it could never finish with its backup. Returns what it waits for, or
-    /// why it has failed.
+    /// Ends the repair `id` as failed if `unread` says that its backup is unusable. Returns the
+    /// reason why the repair is waiting, or why it has failed.
     pub(super) async fn give_up_on(&self, id: u64, unread: Unread) -> Unread {
         let Unread::Unusable(cause) = unread else {
             return unread;
@@ -202,7 +204,8 @@ impl RepairService {
     ) -> Result<(), TakeOverError> {
         {
             let mut taking = lock(&self.taking);
-            // A large backup takes long to load, and the requests that are repeated must not pile up.
+            // Run one takeover at a time. A large backup takes long to load, so retried requests
+            // would otherwise pile up.
             if !taking.is_empty() {
                 return Err(TakeOverError::Busy);
             }
@@ -214,7 +217,8 @@ impl RepairService {
         self.cluster.spawn(async move {
             let ids: Vec<_> = request.positions.keys().copied().collect();
             let result = this.take_all(request, newest).await;
-            // The file may have been damaged since it was verified.
+            // Verify the backup again on the next attempt, because the file may have been damaged
+            // since it was verified.
             if result
                 .as_ref()
                 .is_err_and(|error| error.is::<BackupError>())

@@ -33,7 +33,7 @@ pub(super) struct LostGroup {
 /// The obstacle that keeps a repair from deciding about a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// A replica cannot be inspected at the moment.
+    /// The obstacle is temporary: a replica cannot be inspected at the moment.
     Passing,
     /// The group may depend on a node that is down, but has not been named as lost.
     NodeDown,
@@ -135,7 +135,9 @@ impl Survey<'_> {
                     findings.skipped.push(undecided(name, node, &cause, wait));
                 }
                 Verdict::Lost(failed) => {
-                    // An older source would not overwrite the more recent log of an outvoted replica.
+                    // Avoid outvoted replicas only from protocol version 8 on. Before that, a
+                    // source with an older log would not overwrite the more recent log of an
+                    // outvoted replica.
                     let avoids_outvoted = self.state.has_final_repairs();
                     let backup = backups.get(&record.id).copied();
                     let candidates = replicas.candidates(record, &table, backup, avoids_outvoted);
@@ -281,7 +283,8 @@ impl Loss<'_> {
     /// Decides whether the group continues.
     ///
     /// A failed replica may have a more recent log than the source, so it must not come back. It is
-    /// given up only in favour of a running replica, and only if the operator has accepted that.
+    /// deleted only if the group has an intact, running replica, and only if the operator has
+    /// accepted the deletion.
     fn decide(self) -> Decision {
         let Some(&node) = self.failed.first() else {
             return Decision::Continue { deleting: None };
@@ -432,8 +435,8 @@ impl Round {
             })
     }
 
-    /// Returns the positions that `node` has to rank in the next round, for each of its groups. Those of
-    /// the replicas come first, ordered by node, and that of the backup comes last.
+    /// Returns the positions that `node` has to rank in the next round, for each of its groups. The
+    /// replicas' positions come first, ordered by node, and the backup's position comes last.
     fn positions_to_rank(
         &self,
         node: u64,
@@ -530,7 +533,8 @@ impl<'a> Replicas<'a> {
     /// Finds out whether the group can elect a leader without the lost nodes.
     fn assess(&self, record: &GroupRecord, table: &Table) -> Verdict {
         let recorded = &record.voters | &record.learners;
-        // A busy group keeps changing, but needs no repair if it could elect a leader at first.
+        // Check the first round alone, because the replicas of a busy group change between the
+        // rounds. A group needs no repair if it could elect a leader in the first round.
         let at_first = self
             .ranked
             .iter()

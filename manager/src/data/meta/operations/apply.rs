@@ -37,7 +37,7 @@ impl Operations {
     }
 }
 
-/// Returns whether the `earlier` operation must give way to the `later` request.
+/// Returns whether the `later` request cancels the `earlier` operation.
 fn is_superseded(earlier: &Intent, later: &Intent) -> bool {
     let is_removed = |node| match later {
         Intent::Repair { nodes, .. } => nodes.contains(&node),
@@ -77,7 +77,8 @@ impl MetaState {
                 if *seen != operations.last_id || operations.begun(*seen, intent).is_some() {
                     return Ok(());
                 }
-                // The request may correct an address, or name further groups.
+                // A running operation already adds and removes the same nodes. Apply the request's
+                // commands anyway, because they may correct an address or name further groups.
                 if operations.counterpart(intent).is_some() {
                     return self.enter_stage(intent, Stage::Begun);
                 }
@@ -86,7 +87,8 @@ impl MetaState {
             }
             OperationCommand::Begin { seen, intent } => {
                 let operations = &self.operations;
-                // The outcome of an earlier copy of this command may have been forgotten.
+                // Ignore a command that is so late that the outcome of an earlier copy of it may
+                // have been forgotten.
                 let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
                 if is_late
                     || operations
@@ -230,7 +232,8 @@ impl MetaState {
         let added = operation.intent.added();
         self.abandon(id, outcome.clone());
 
-        // A node that has not finished joining would otherwise hold up its groups forever.
+        // Remove a node that has not finished joining, because it would otherwise hold up its
+        // groups forever.
         if let Some(node) = added
             && self.standing(node) == Some(NodeStanding::Joining)
             && !self.operations.removes(node)
@@ -320,7 +323,8 @@ impl MetaState {
         let is_done = match &operation.intent {
             Intent::Rebuild { group, node, .. } => {
                 let is_wanted = match operation.stage {
-                    // The node has no role in this stage, so only the command shows a removal.
+                    // The node has no role in this stage, so the state cannot show that the node
+                    // was removed from the group. Check the latest command instead.
                     Stage::Deleting => {
                         self.groups.contains_key(group) && !is_removal(latest, group, *node)
                     }

@@ -175,7 +175,7 @@ impl Intent {
             ) => admit(state, record, groups.clone(), *role),
             (&Self::Remove { node }, _) => vacate(state, node, None),
             (Self::Replace { old, new }, _) => {
-                // A later request may have corrected the address.
+                // Prefer the stored record, because a later request may have corrected the address.
                 let record = match state.nodes.get(&new.node) {
                     Some(entry) if stage != Stage::Begun => &entry.record,
                     _ => new,
@@ -200,9 +200,9 @@ impl Intent {
     }
 }
 
-/// Returns the commands that admit a node and assign it to `groups`. A node that is still joining
-/// takes the addresses in `record`, because a mistyped address is a common reason why a node has
-/// not joined.
+/// Returns the commands that admit a node and assign it to `groups`. If the node is still joining,
+/// its addresses are replaced with those in `record`, because a mistyped address is a common reason
+/// why a node has not joined.
 fn admit(
     state: &MetaState,
     record: &NodeRecord,
@@ -290,8 +290,8 @@ fn inherit(state: &MetaState, old: u64, new: &NodeRecord) -> Result<Vec<MetaComm
 }
 
 impl MetaState {
-    /// Returns the roles of `node` that its replacement inherits. A role that is being moved ends
-    /// up elsewhere.
+    /// Returns the roles of `node` that its replacement inherits. A role that is being moved to
+    /// another node is not inherited.
     pub(crate) fn inherited_from(
         &self,
         node: u64,
