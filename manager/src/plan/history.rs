@@ -18,8 +18,9 @@ use openraft::type_config::alias::LogIdOf;
 
 use crate::data::backup::RaftHead;
 
-/// The number of terms that a fork skips, both beyond its own term and for each second on the clock.
-/// No group holds a million elections in a second, or without a working voter noticing.
+/// The minimum number of terms that a fork skips, and also the number of terms per second of Unix
+/// time (see `term_after_fork`). No group holds a million elections in a second, or without a
+/// working voter noticing.
 pub(crate) const FORK_TERMS: u64 = 1_000_000;
 
 /// A log ID together with its index. Entries are ordered by their log IDs.
@@ -137,7 +138,8 @@ pub(crate) fn rank<L: Ord>(sources: &[Source<L>]) -> Vec<usize> {
 ///
 /// The margin puts the fork above every history that has grown from this copy by elections alone.
 /// The copy may also have missed an earlier fork. No stored value can show that, because all of a
-/// node's data may be old, so the clock orders such forks.
+/// node's data may be old. The term is therefore also derived from the clock, so that a later fork
+/// gets a higher term.
 pub(crate) fn term_after_fork(term: u64, unix_seconds: u64) -> u64 {
     let by_clock = unix_seconds.checked_mul(FORK_TERMS).unwrap_or(0);
     term.saturating_add(FORK_TERMS).max(by_clock)

@@ -18,7 +18,7 @@ use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::observation::compare::Doubt;
 use crate::observation::peers::Table;
 
-/// A node whose vote is about to be given or taken, and the actual membership of its group.
+/// A node that is about to be promoted or demoted, and the actual membership of its group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VoteChange<'a> {
     pub(crate) group: &'a GroupName,
@@ -36,7 +36,7 @@ pub(crate) enum Way {
     Alone,
     /// The group changes to these voters in one joint change.
     Jointly(BTreeSet<u64>),
-    /// The vote stays as it is, until it can change together with one that the planner changes next.
+    /// The change is deferred, so that it can be combined with the planner's next change.
     Later,
 }
 
@@ -61,8 +61,8 @@ fn survives_any_zone(state: &MetaState, voters: &BTreeSet<u64>, unzoned: Unzoned
     })
 }
 
-/// The order in which outgoing voters give their votes to a new one. The fields are compared from the
-/// first to the last, and the lowest value goes first.
+/// The order in which outgoing voters are chosen to be exchanged for a new voter. The fields are
+/// compared from the first to the last, and the lowest value goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DepartureOrder {
     needs_substitute: bool,
@@ -130,7 +130,8 @@ impl Alternatives {
                 .copied()
                 .min_by_key(|&learner| (doubt(learner), is_in_other_zone(learner)))
         } else {
-            // A voter that is down is no loss, so its removal waits for nobody.
+            // A voter that cannot store entries adds no availability, so it leaves without a
+            // partner.
             None
         };
 
@@ -221,12 +222,14 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
     if may_defer(state, table, change) {
         return Way::Later;
     }
-    // The node's removal has begun since the step was planned, and would take the vote back.
+    // Defer the promotion if the node's removal has begun since the step was planned, because the
+    // removal would demote the node again.
     if !change.is_forced && !is_voter && state.is_vacating(node) {
         return Way::Later;
     }
-    // An even number of voters tolerates no more failures. A zone that is lost now may return, and the
-    // planner would then take the vote back.
+    // Growing to an even number of voters adds no fault tolerance. Defer such a promotion if
+    // another change would follow once all nodes are up, which the empty table simulates. A lost
+    // zone may return, and the planner would then demote the node again.
     let is_even_promotion =
         complete == alone && alone.len() > voters.len() && alone.len().is_multiple_of(2);
     if is_even_promotion && may_defer(state, &Table::default(), change) {

@@ -6,7 +6,7 @@
 //! - `leaders` assigns the groups to their best voters.
 //! - `voters` chooses the voters of each group, and `schedule` decides which moves begin now.
 //! - `joint` decides which votes of a group must change together.
-//! - `stops` decides whether the groups can do without the drained nodes.
+//! - `stops` decides whether the groups keep their majorities if the drained nodes stop.
 //! - `history` orders the copies of a group, from which `repair` and `restore` choose one to continue.
 
 pub(crate) mod history;

@@ -1,8 +1,8 @@
 //! Ranks the replicas of a group, for every choice among them: which one leads, which one is copied,
 //! which ones are kept, and which node receives a new one.
 //!
-//! [`Rank::of`] gathers the facts. Evidence against a replica's state outweighs all others, except that
-//! a replica which cannot lead for now is passed over as the leader.
+//! [`Rank::of`] gathers the facts. Evidence against a replica's state outweighs all other facts,
+//! except that a replica which temporarily cannot lead is not chosen as the leader.
 //!
 //! Among equally fit leaders, the best is the one that is cut off from the fewest live nodes, because a
 //! node can serve a group's requests only if it reaches the leader. The preferred zones only break
@@ -81,16 +81,17 @@ impl Rank {
         }
     }
 
-    /// Returns the replica's position as the leader. This node's link to the replica does not count,
+    /// Returns the sort key for choosing a leader. This node's link to the replica does not count,
     /// because only the group's leader needs that link for a transfer.
     pub(crate) fn as_leader(self) -> impl Ord + Copy {
         (self.ability(), self.cuts, self.zone)
     }
 
-    /// Returns the part of the position [as the leader](Self::as_leader) for which a leader resigns.
+    /// Returns the part of the [leader sort key](Self::as_leader) that decides whether a leader
+    /// should resign in favour of another replica.
     pub(crate) fn ability(self) -> impl Ord + Copy {
-        // Leadership would not stay on a replica that lags or is drained, however sound it is.
-        // Both therefore outweigh doubt, whereas a mere impairment counts only after it.
+        // A replica that lags or is drained would soon lose leadership again, even if its state is
+        // correct. Lag and draining therefore rank before doubt, and an impairment after doubt.
         let serious_unfitness = match self.fitness {
             Fitness::Fit | Fitness::Impaired => None,
             Fitness::Lagging | Fitness::Unable => Some(self.fitness),
@@ -98,14 +99,14 @@ impl Rank {
         (serious_unfitness, self.is_drained, self.doubt, self.fitness)
     }
 
-    /// Returns the replica's position as the source of a copy.
+    /// Returns the sort key for choosing the replica to copy from.
     pub(crate) fn as_source(self) -> impl Ord + Copy {
         // A replica that is down or lags would hold the request until its timeout.
         let would_stall = self.is_down || self.fitness >= Fitness::Lagging;
         (self.doubt, would_stall)
     }
 
-    /// Returns the node's position as one that keeps or receives a replica.
+    /// Returns the sort key for choosing the node that keeps or receives a replica.
     pub(crate) fn as_holder(self) -> impl Ord + Copy {
         (
             self.doubt,
@@ -150,8 +151,9 @@ impl Rank {
     }
 }
 
-/// Returns a group whose right state might be deleted together with the running node `node`, and the
-/// evidence against the best of its other voters.
+/// Returns a group whose only correct replica may be on the running node `node`, so that removing
+/// the node could delete it. Also returns the evidence against the best of the group's other
+/// voters.
 pub(crate) fn relying_on<'a>(
     state: &'a MetaState,
     table: &Table,
@@ -163,7 +165,7 @@ pub(crate) fn relying_on<'a>(
         }
         let rank = |voter| Rank::of(state, table, name, GroupId::new(record.id), voter);
         let mut own = rank(node);
-        // Either side of a dispute may be right.
+        // Treat this node's disputed replica as correct, because either side may be right.
         if own.doubt == Doubt::Disputed {
             own.doubt = Doubt::None;
         }
@@ -193,8 +195,9 @@ fn is_young(table: &Table, one: u64, other: u64, age: Duration) -> bool {
     reports_young(one, other) || reports_young(other, one)
 }
 
-/// Returns the number of nodes that some node has reached for `live_for`, but that `node` has not
-/// reached for `up_for`. A dead node counts against no node, because none reaches it.
+/// Returns the number of live nodes whose link to `node` is down, or has been up for less than
+/// `up_for`. A node is live if any link to it has been up for `live_for`, so dead nodes are never
+/// counted.
 fn cuts(table: &Table, node: u64, live_for: Duration, up_for: Duration) -> usize {
     let live: BTreeSet<u64> = table
         .links

@@ -74,9 +74,9 @@ struct Preference {
     is_recorded: bool,
 }
 
-/// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A disputed
-/// copy may be right, so no writes are given up to avoid it. A replica is preferred to an equally recent
-/// backup, which would have to be loaded.
+/// Returns the most recent copy that is not outvoted, or else the most recent outvoted one. A
+/// disputed copy may be correct, so it is still preferred to a copy with fewer writes. A replica is
+/// preferred to an equally recent backup, which would have to be loaded.
 pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
     let best = candidates.iter().max_by_key(|candidate| Preference {
         is_not_outvoted: !candidate.is_outvoted,

@@ -40,11 +40,13 @@ pub(crate) struct Permission<L> {
     pub(crate) may_campaign: bool,
 }
 
-/// The end of the most recent log that a replica has found, unless the operator has given it up.
+/// The last entry of the most recent log that a restored replica has seen. It is remembered until
+/// the operator gives that log up.
 #[derive(Clone, Debug)]
 pub(crate) struct Sighting<L> {
     pub(crate) last: L,
-    /// The node that has the log. A leader reports its log without naming itself.
+    /// The node that has the log. This is `None` if the log was reported by a leader, because that
+    /// report has no node ID.
     pub(crate) node: Option<u64>,
 }
 
@@ -81,7 +83,8 @@ pub(crate) fn decide<L: Ord + Clone>(
     }
 
     let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
-    // The operator has been told that this log survives, so a short outage must not lose it.
+    // Keep waiting for a more recent log that was seen earlier. The operator has been told that
+    // this log survives, so a short outage of its node must not lose it.
     if let Some(seen) = seen.as_ref()
         && last.as_ref().is_none_or(|last| seen.last > *last)
     {

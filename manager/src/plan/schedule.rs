@@ -13,12 +13,12 @@ use crate::data::meta::MetaState;
 use crate::data::replication::{MoveStage, MoveStep, ReplicaMove};
 use crate::observation::peers::{Table, Trouble};
 
-/// How many more replicas a node may delete concurrently than it may receive, because deleting
-/// copies no data.
+/// The limit on a node's concurrent deletions, as a multiple of the limit on the replicas that it
+/// receives. The limit is higher because deleting copies no data.
 const DELETIONS_PER_COPY: usize = 4;
 
-/// How much longer a move may wait for a replica that responds than for one that does not. Not
-/// every storage reports the progress of its snapshots.
+/// The factor by which a move waits longer for progress if the new replica responds. A copy may
+/// only appear stalled, because not every storage reports the progress of its snapshots.
 const COPY_PATIENCE: u32 = 10;
 
 /// Counts the moves that occupy each node. Repairs are counted separately, so that they never wait
@@ -76,7 +76,8 @@ pub(crate) fn begin(
         used: BTreeMap::new(),
     };
     for (group, moving) in &replication.moves {
-        // The later stages of a move copy nothing, and neither does a group without a leader.
+        // Count only the moves that are copying or deleting a replica. The later stages of a move
+        // copy nothing, and neither does a group without a leader.
         let has_leader = state
             .groups
             .get(group)
@@ -96,15 +97,15 @@ pub(crate) fn begin(
         let Some(record) = state.groups.get(group) else {
             continue;
         };
-        // A group's later changes assume that its first one has ended.
+        // Begin only a group's first change, because the later ones assume that it has ended.
         if !seen.insert(group) {
             continue;
         }
 
-        // A missing replica waits for nothing. A removal is an explicit request, so a pause does not
-        // hold it up either.
+        // Neither cluster growth nor a pause delays the replacement of a missing replica. A node's
+        // removal is an explicit request, so a pause does not delay it either.
         let is_missing = from.is_none_or(|node| table.is_lost(node));
-        // A pause holds back copies and deletions. Taking a vote in the meta group is neither.
+        // A pause holds back copies and deletions. Demoting a meta group voter is neither.
         let only_takes_vote = to.is_none() && state.is_meta_group(group);
         let is_paused = replication.is_paused && !only_takes_vote && !is_repair(*from);
         if !is_missing && (table.is_growing || is_paused) {
@@ -175,7 +176,8 @@ pub(crate) struct Stall {
 /// The reason for giving up a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hopeless {
-    /// The table already keeps the planner from making the same move again.
+    /// The new node cannot receive the replica, or the group cannot commit. The planner sees this
+    /// too, so it will not plan the same move again.
     Unavailable,
     /// The new node seems fit, but its replica has failed or makes no progress.
     Fruitless,
@@ -183,8 +185,9 @@ pub(crate) enum Hopeless {
 
 /// Returns the reason to give up a move whose stage has not ended in time, if there is one.
 ///
-/// A replica that does not respond is given `patience`. Any other is given longer after each move
-/// that was given up, so that a copy of any size finishes eventually.
+/// A replica that does not respond may stall for `patience`. A replica that responds gets more
+/// time, which doubles after each move that was given up, so that a copy of any size finishes
+/// eventually.
 pub(crate) fn why_hopeless(
     state: &MetaState,
     table: &Table,

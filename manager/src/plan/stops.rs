@@ -7,11 +7,12 @@ use crate::data::meta::MetaState;
 use crate::data::operations::Intent;
 use crate::observation::peers::{GroupVerdict, Voter, VoterState};
 
-/// A test of whether a group can do without the selected nodes.
+/// A test of whether a group tolerates the loss of the selected nodes.
 type Tolerates = fn(&GroupVerdict, &dyn Fn(u64) -> bool) -> bool;
 
-/// The promises of a drain, from the strongest to the weakest. If a lost file or a low disk breaks one
-/// afterwards, the weaker ones must still be kept.
+/// The guarantees that a group must meet without its drained nodes, from the strongest to the
+/// weakest. If a lost file or low disk space breaks one guarantee after the drain has begun, later
+/// operations must still preserve the weaker ones.
 const PROMISES: [Tolerates; 3] = [
     GroupVerdict::survives_restarts,
     GroupVerdict::survives,
@@ -33,7 +34,7 @@ pub(crate) fn newly_needed(
     None
 }
 
-/// The nodes that may be stopped at any moment, and the operations that may take a vote meanwhile.
+/// The nodes that may be stopped at any moment, and the running operations that may remove a voter.
 #[derive(Clone)]
 pub(crate) struct Stops<'a> {
     state: &'a MetaState,
@@ -42,8 +43,8 @@ pub(crate) struct Stops<'a> {
 }
 
 impl<'a> Stops<'a> {
-    /// Collects the operations in progress. The drained nodes are those of them that have not
-    /// restarted yet.
+    /// Collects the operations in progress. `drained` holds the nodes that are being drained and
+    /// have not restarted yet.
     pub(crate) fn new(state: &'a MetaState, drained: BTreeSet<u64>) -> Self {
         Self {
             state,
@@ -77,7 +78,8 @@ impl<'a> Stops<'a> {
                 let is_down = own.is_some_and(|voter| voter.state == VoterState::Down);
                 has_replica && verdict.is_served() && !is_down
             }
-            // Without a drain, the leader itself keeps the votes that the group needs.
+            // Other operations are checked only if a voter is drained. Otherwise, the group's
+            // leader itself keeps the voters that the group needs.
             _ => {
                 self.keeps(promise, name, verdict)
                     && verdict
@@ -95,8 +97,8 @@ impl<'a> Stops<'a> {
         self.drained.contains(&node)
     }
 
-    /// Returns whether the group can do without the drained nodes, both with its current voters and
-    /// with those that it is about to have.
+    /// Returns whether the group meets `promise` without the drained nodes, both with its current
+    /// voters and with those that it is about to have.
     fn keeps(&self, promise: Tolerates, name: &GroupName, verdict: &GroupVerdict) -> bool {
         let mut next = verdict.clone();
         for node in self.state.recorded_voters(name) {
@@ -112,7 +114,7 @@ impl<'a> Stops<'a> {
     }
 
     /// Returns whether `node` is about to lose its vote in `group` without a substitute. A
-    /// substitute catches up before the exchange, so the group loses nothing by that.
+    /// substitute catches up before the exchange, so the group is not weakened.
     fn leaves(&self, group: &GroupName, node: u64) -> bool {
         let has_operation = self.intents.iter().any(|intent| match intent {
             Intent::Rebuild {

@@ -257,8 +257,8 @@ impl StoppedNode {
         }
     }
 
-    /// Returns whether `header` is that of an export whose node has since been started again, and has
-    /// connected to this node.
+    /// Returns whether `header` belongs to an outdated export: the exporting node has restarted
+    /// since the export, and has connected to this node.
     pub(super) fn knows_later_start(&self, header: &BackupHeader) -> Result<bool, RecoveryError> {
         let (Some(epoch), Ok(node)) = (header.epoch, NodeId::new(header.node)) else {
             return Ok(false);
@@ -358,7 +358,8 @@ impl StoppedNode {
             }
         }
 
-        // A replica that has to catch up may lack writes that it has acknowledged.
+        // Clear the voters of a replica that has to catch up, so that it does not count as intact.
+        // It may lack writes that it has acknowledged.
         let is_behind = self.directory.is_behind()?;
         let left = left_groups(&self.directory)?;
         let caught_up = unfinished_restore(&self.directory)?;

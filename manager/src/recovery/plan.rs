@@ -168,7 +168,8 @@ impl Recovery {
                 None => {}
             }
 
-            // A contradicted replica may hold the only copy of some writes, even if it is outvoted.
+            // Never give up a replica that its leader has contradicted, even if it is outvoted. It
+            // may hold the only copy of some writes.
             let is_outvoted = node.outvoted.contains(&id) && !contradicted.contains(&id);
             if is_outvoted && imports.contains_key(&id) && node.storage.is_some() {
                 node.give_up(&name, id);
@@ -222,7 +223,8 @@ impl Recovery {
                 if retired.contains(&group.id) {
                     continue;
                 }
-                // An interrupted run may have stored a group that is not assigned to this node.
+                // Open the local copy too, because an interrupted recovery may have stored a group
+                // that is not assigned to this node.
                 if group.last_index.is_some() {
                     node.head(&group.name, group.id).await?;
                 }

@@ -60,7 +60,8 @@ pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState,
     for (name, group) in &mut state.groups {
         let listed = spec.groups.iter().find(|listed| listed.name == *name);
         if let Some(factor) = old.replication_factor(name) {
-            // The restored node is added below, and rebalancing later moves its surplus away.
+            // The restored node is added below, and rebalancing later moves its surplus replicas
+            // away.
             let count = others.len().min(factor.saturating_sub(1));
             group.voters = turns.by_ref().take(count).collect();
             let is_meta = old.meta.as_ref() == Some(name);
@@ -123,7 +124,8 @@ fn led_by(me: u64, mut state: MetaState) -> MetaState {
     if let Some(replication) = &mut state.replication {
         replication.vacating.clear();
         replication.is_paused = false;
-        // A node that a move has demoted would otherwise stay a learner for good.
+        // Drop the unfinished moves, and remove the nodes that they have demoted. Those nodes would
+        // otherwise stay learners forever.
         for (name, moving) in std::mem::take(&mut replication.moves) {
             if let Some(node) = moving.from
                 && let Some(group) = state.groups.get_mut(&name)

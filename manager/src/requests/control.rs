@@ -21,7 +21,7 @@ use crate::{GroupName, MetaRefusal};
 /// The reserved group ID that addresses a node's control service.
 pub(crate) const CONTROL: GroupId = GroupId::new(u64::MAX);
 
-/// The first protocol version with conditions, sizes and joint changes.
+/// The first protocol version with the `CONDITION` and `SIZES` methods, and joint changes.
 const CONTROLLER_SINCE: u16 = 7;
 
 /// The methods of a node's control service.

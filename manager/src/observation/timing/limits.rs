@@ -23,24 +23,25 @@ pub(super) const LATE_FACTOR: u32 = 4;
 /// The part of a probe's allowed time that covers scheduling delays.
 pub(super) const LATE_MARGIN: Duration = Duration::from_millis(50);
 
-/// The number of responses after which a round-trip time no longer counts as usual. Two such periods
-/// are remembered, which is about ten minutes with the default settings.
+/// The length of one period, in responses. The usual round-trip time is the shortest one in the
+/// last two periods, which span about ten minutes with the default settings.
 pub(super) const USUAL_RESPONSES: u32 = 2_000;
 
 /// A probe is not counted as late if its link has carried this many bytes in the meantime, because
 /// it may have queued behind them. Another leader would have to send the same data.
 pub(super) const BUSY_BYTES: u64 = 64 << 10;
 
-/// A narrow path is full with less data than that. A probe may have queued there if one direction has
-/// carried this many bytes in large packets since the previous probe was sent.
+/// A low-bandwidth path fills up with fewer than `BUSY_BYTES`. A probe may have queued on such a
+/// path if one direction has carried this many bytes in large packets since the previous probe was
+/// sent.
 pub(super) const BULK_BYTES: u64 = 32 << 10;
 
 /// The average size from which packets count as large. A sender that waits for the path fills its
 /// packets, while a steady flow of small writes does not.
 pub(super) const BULK_PACKET_BYTES: u64 = 600;
 
-/// The number of consecutive delayed probes from which bulk data no longer excuses the delay. The queue
-/// of a narrow path empties now and then, whereas a fault delays every probe.
+/// After this many consecutive delayed probes, a delay counts as late even during bulk traffic. The
+/// queue of a low-bandwidth path empties now and then, whereas a fault delays every probe.
 pub(super) const BULK_DELAYS_MAX: u32 = 32;
 
 /// A probe also counts as late if more than one in this many packets was lost since the last one.
@@ -71,9 +72,9 @@ pub(super) const PEER_ROLES_MAX: usize = 1 << 20;
 /// heartbeats only confirm that the followers are up to date.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval of the ticks at which the groups that requests have woken send their first
-/// heartbeats, which then share a frame. A group waits between one and two intervals, so its heartbeat
-/// carries the commit index of a write before a separate commit update would be due.
+/// The interval of a shared tick. Groups that a request has woken send their first heartbeat on
+/// this tick, so that the heartbeats share a frame. A group waits between one and two intervals, so
+/// its heartbeat carries the commit index of a write before a separate commit update would be due.
 pub(super) const WAKING_TICK: Duration = Duration::from_millis(40);
 
 /// How long a woken group repeats its first heartbeat at every tick while more requests arrive. After

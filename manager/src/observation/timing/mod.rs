@@ -16,8 +16,8 @@
 //!
 //! Followers do not know whether their leader sleeps, so falling asleep and waking up need no
 //! messages and cannot race with anything. Raft's safety does not depend on any of this, because
-//! these decisions only affect when heartbeats and elections happen. Leases would depend on it, so
-//! there are none.
+//! these decisions only affect when heartbeats and elections happen. Lease reads would depend on
+//! that timing, so adaptive timing has no leases.
 
 mod detector;
 #[cfg(test)]

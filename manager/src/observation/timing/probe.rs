@@ -25,8 +25,8 @@ use crate::data::config::PROBES;
 use crate::lock::lock;
 use crate::requests::forward::encoded;
 
-/// The method of a probe. No group serves it, in case a node with fixed timing runs a group with
-/// the ID [`PROBES`].
+/// The method of a probe. No group uses this method number, so a node with fixed timing refuses a
+/// probe even if it runs a group with the ID [`PROBES`].
 const PROBE: u16 = 0x200;
 
 /// The first protocol version with probes.
@@ -271,7 +271,7 @@ impl Probes {
         change: impl FnOnce(&mut Probed) -> Affected,
     ) -> Option<()> {
         let probe = probe.upgrade()?;
-        // The check of the majority locks every probe, so it must run while this one is unlocked.
+        // `is_majority_punctual` locks every probe, so call it before locking this probe.
         let is_late = probe.state().lateness.is_slow();
         let slow = is_late && self.is_majority_punctual();
 

@@ -26,7 +26,8 @@ pub(crate) enum Role {
 /// A position in a node's sequence of role changes. This is the body of a probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Cursor {
-    /// Identifies the sequence. It changes when the node restarts or forgets closed groups.
+    /// Identifies the sequence of changes. A new edition begins when the node restarts or forgets
+    /// closed groups.
     edition: u64,
     /// The number of the last change.
     change: u64,
@@ -47,9 +48,9 @@ pub(super) struct Changes {
 #[derive(Clone, Debug, Hash)]
 pub(super) struct OwnRoles {
     last: Cursor,
-    /// The group and the role of each group's latest change, by the number of that change.
+    /// The latest change of each group, as a group ID and a role, keyed by change number.
     changes: BTreeMap<u64, (u64, Role)>,
-    /// The number of each group's latest change.
+    /// The number of the latest change, keyed by group ID.
     latest: BTreeMap<u64, u64>,
     closed: usize,
 }
@@ -160,8 +161,8 @@ impl PeerRoles {
 
     /// Applies the response to a probe, and returns the groups that it affects.
     ///
-    /// Roles of an earlier edition stay until the new edition is complete, so that a leader does
-    /// not seem to vanish while a long list arrives in parts.
+    /// Roles from an earlier edition are kept until all roles of the new edition have arrived, so
+    /// that a leader does not seem to vanish while a long list arrives in parts.
     pub(super) fn apply(&mut self, changes: Changes) -> Vec<u64> {
         let edition = changes.cursor.edition;
         if edition != self.cursor.edition {

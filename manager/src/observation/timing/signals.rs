@@ -14,7 +14,8 @@ use tokio::time::Instant;
 pub(crate) struct Signals {
     opened: Instant,
     wake: Notify,
-    /// The time of the last proposal or read, in milliseconds since `opened` plus one, or zero.
+    /// The time of the last proposal or read, as one plus the milliseconds since `opened`. Zero
+    /// means that there has been no request.
     requested: AtomicU64,
     /// The time of the last message from a leader, in the same form.
     heard: AtomicU64,
@@ -111,7 +112,8 @@ impl Signals {
 
     fn stamp(&self, time: &AtomicU64) {
         let now = u64::try_from(self.opened.elapsed().as_millis() + 1).unwrap_or(u64::MAX);
-        // Most calls only read, so that busy threads do not compete for the cache line.
+        // Write only if the time has advanced, so that busy threads do not compete for the cache
+        // line.
         if time.load(Relaxed) < now {
             time.fetch_max(now, SeqCst);
         }

@@ -38,8 +38,8 @@ impl LedGroup {
         self.ranks.get(&node).copied().unwrap_or_default()
     }
 
-    /// Returns whether no voter is passed over for a reason that may pass, such as lag, slowness or
-    /// a broken link.
+    /// Returns whether no voter is excluded for a reason that may be temporary, such as lag,
+    /// slowness or a broken link.
     pub(crate) fn can_use_every_voter(&self) -> bool {
         self.ranks.iter().all(|(node, rank)| {
             rank.fitness == Fitness::Fit && rank.cuts == 0 && self.candidates.contains(node)
@@ -325,7 +325,7 @@ fn negative_cycle(vertices: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
 
 /// Follows the `predecessors` back from `vertex`, and returns the cycle that they lead to, if any.
 fn cycle_before<'a>(mut vertex: usize, predecessors: &[Option<&'a Edge>]) -> Option<Vec<&'a Edge>> {
-    // Walking back one step per vertex ends either on a cycle or at a start.
+    // Walking back one step per vertex ends on a cycle, unless a vertex has no predecessor.
     for _ in 0..predecessors.len() {
         vertex = predecessors[vertex]?.from;
     }

@@ -7,7 +7,7 @@ use super::model::{Change, Group, Kind, Load, Model, Node, Penalty};
 use crate::observation::compare::Doubt;
 use crate::observation::peers::Disk;
 
-/// The loads that the moves of a family's replicas even out.
+/// The replica counts that are balanced by moving the replicas of one family.
 #[derive(Clone, Copy)]
 pub(super) enum Balance {
     /// Only the numbers of replicas of that family.
@@ -52,7 +52,7 @@ impl Model<'_> {
         } else if group.kind == Kind::Factor {
             Change::remove(from?)
         } else {
-            // The removal of a node takes its remaining votes.
+            // Plan nothing, because the node's removal itself demotes the node.
             return None;
         };
 
@@ -77,7 +77,8 @@ impl Model<'_> {
             // A substitute is copied from the best replica.
             return change.to.is_some() || self.rank(group, from).outranks(others).is_none();
         }
-        // A lost node may return, and would then delete its replica.
+        // Require a running replica that is at least as trustworthy, because a lost node that
+        // returns would delete its own replica.
         let doubt = self.rank(group, from).doubt;
         others.any(|other| !other.is_down && other.doubt <= doubt)
     }
@@ -100,7 +101,7 @@ impl Model<'_> {
             return None;
         }
 
-        // If the most doubtful replicas cannot go yet, no better one goes in their place.
+        // Remove only the most doubtful replicas, even if none of them can be removed yet.
         let doubt = |voter| self.rank(group, voter).doubt;
         let worst_doubt = remaining.clone().map(doubt).max()?;
         let from = remaining

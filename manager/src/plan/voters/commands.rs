@@ -1,5 +1,6 @@
 //! Turns the planned changes of a group without a replication factor into commands. Such a group
-//! has no recorded move: its record changes at once, and its membership follows.
+//! has no recorded move: its record changes immediately, and its Raft membership is then changed to
+//! match.
 
 use std::collections::BTreeMap;
 

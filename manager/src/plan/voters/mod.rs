@@ -143,8 +143,8 @@ fn will_grow(model: &Model<'_>) -> bool {
         .is_some_and(|change| change.to.is_some())
 }
 
-/// Returns whether a group whose voters have these `ranks` is only repaired, until an operator has
-/// dealt with its replicas.
+/// Returns whether a group whose voters have these `ranks` is on hold. The planner makes no changes
+/// to such a group other than repairs, until an operator has dealt with its replicas.
 ///
 /// Without a trusted replica, a move would copy a doubtful state, and might delete the right one. A
 /// replica that has failed may hold the only copy of some writes.
@@ -162,8 +162,9 @@ pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
     state.is_full_member(node) && !state.is_vacating(node) && state.is_recruitable(node)
 }
 
-/// Returns a member that has no zone although another member has one. The replicas of groups with a
-/// factor are then only repaired, because any other move might have to be undone.
+/// Returns a member that has no zone although another member has one. While there is such a member,
+/// groups with a factor get no changes other than repairs, because any other move might have to be
+/// undone.
 pub(crate) fn awaits_zone(state: &MetaState) -> Option<u64> {
     let mut members = state
         .nodes

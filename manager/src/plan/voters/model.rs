@@ -63,7 +63,7 @@ pub(super) struct Load {
 pub(super) struct Penalty {
     /// The number of pairs of voters that share a zone.
     shared_zones: usize,
-    /// The number of preferred leader zones before the first that has a voter.
+    /// The number of preferred leader zones without a voter, up to the first one with a voter.
     missed_leader_zones: usize,
 }
 
@@ -488,7 +488,8 @@ impl<'a> Model<'a> {
         // Any other learner was added by the application, and is not meant to vote.
         let is_free = has_data || (!group.record.learners.contains(&node.id) && has_room);
         let has_zone = node.zone.is_some() || !matches!(group.kind, Kind::Spread(_));
-        // Evidence against a node without the data concerns a replica that has been deleted.
+        // Tolerate more doubt if the node has no data, because the evidence then concerns a replica
+        // that has been deleted.
         let unusable = if has_data {
             Doubt::Damaged
         } else {

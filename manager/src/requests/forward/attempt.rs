@@ -33,10 +33,11 @@ pub(super) struct Sent {
     pub(super) node: u64,
     /// The node that was believed to be the leader when `node` was chosen.
     pub(super) leader: Option<u64>,
-    /// The queue's round of retries.
+    /// The value of the queue's `round` counter when the batch was sent.
     pub(super) round: u64,
     pub(super) at: Instant,
-    /// Whether `node` has parked the proposal, which is then alone in its batch.
+    /// Whether `node` has parked the proposal: it is in the leader's log, and only its result is
+    /// outstanding. A parked proposal is alone in its batch.
     pub(super) is_parked: bool,
 }
 
@@ -45,11 +46,13 @@ pub(super) struct Sent {
 pub(super) struct Attempt {
     pub(super) sent: Sent,
     pub(super) requests: Vec<Pending>,
-    /// The result of a parked proposal, which is not sent again, and the end of the wait for it.
+    /// For a parked proposal, the future of its result and the future that ends the wait after a
+    /// leader change. A parked proposal is not sent again.
     parked: Option<(Proposing, Replaced)>,
 }
 
-/// Returns the node that has replaced the leader, once the response of that leader is no longer awaited.
+/// A future that returns the new leader, once the leader has changed and any extra time for the
+/// former leader's response has passed.
 type Replaced = BoxFuture<'static, u64>;
 
 /// The parked proposals of a batch, and their results.
@@ -64,7 +67,7 @@ impl Attempt {
         }
     }
 
-    /// Creates an attempt for each `parked` proposal. They continue their batch's wait for `replaced`.
+    /// Creates an attempt for each `parked` proposal. They all share the batch's `replaced` future.
     fn of_parked(sent: Sent, parked: Parked, replaced: Replaced) -> Vec<Self> {
         if parked.is_empty() {
             return Vec::new();
@@ -83,8 +86,8 @@ impl Attempt {
             .collect()
     }
 
-    /// Sends the requests once, and passes all of them to `report` together with their outcomes. `report`
-    /// returns the parked ones, and this method returns the attempts that wait for those.
+    /// Sends the requests once, and passes all of them to `report` together with their outcomes.
+    /// `report` returns the parked proposals, and this method returns a new attempt for each.
     ///
     /// The attempt is abandoned if another node becomes the leader. The old leader may be dead, and
     /// the transport declares the link lost only about a second after the election. If the requests
@@ -144,7 +147,8 @@ impl Attempt {
                 .map(|request| request.question.deadline)
                 .filter(|&deadline| !flight.start.call_enforces(deadline, latest_deadline))
                 .min();
-            // A link may come up before the last caller leaves, so the check is repeated then.
+            // Check `may_cancel` again after the last caller leaves, because a link may have come
+            // up and the proposal may have been sent.
             let cancelled = all_closed(&mut requests).map(|()| flight.may_cancel());
 
             let now = tokio::select! {
@@ -236,8 +240,9 @@ impl Start {
         }
     }
 
-    /// Returns whether a request's `deadline` is left to the call. A new call enforces the `latest`
-    /// deadline of its batch, and knows whether it has sent anything by then.
+    /// Returns whether the call enforces a request's `deadline`, so that the attempt needs no timer
+    /// for it. A new call enforces the `latest` deadline of its batch, and knows whether it has
+    /// sent anything by then.
     fn call_enforces(self, deadline: Instant, latest: Instant) -> bool {
         matches!(self, Self::Call(_)) && deadline >= latest
     }
@@ -365,7 +370,7 @@ fn panicked() -> Reply {
     Err(MemberError::Unanswerable("it panicked".to_owned()))
 }
 
-/// Waits until no caller waits for any of the `requests`.
+/// Completes once the callers of all `requests` have stopped waiting.
 fn all_closed(requests: &mut [Option<Pending>]) -> impl Future<Output = ()> {
     poll_fn(move |context| {
         for request in requests.iter_mut().flatten() {

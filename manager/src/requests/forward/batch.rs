@@ -1,7 +1,7 @@
 //! The wire format of several proposals in one call, and of their responses (PROTOCOL.md, M2).
 //!
-//! Both directions are a sequence of items. Each item has a label, a length and that many bytes. The
-//! label of a command is its timeout, and that of a response says whether it is a refusal.
+//! Both directions are a sequence of items. Each item has a label, a length and that many bytes.
+//! The label of a command is its timeout, and the label of a response says whether it is a refusal.
 
 use std::time::Duration;
 

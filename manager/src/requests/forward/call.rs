@@ -107,7 +107,8 @@ fn encode_commands(
     let now = Instant::now();
     let mut commands = Vec::with_capacity(requests.len());
     for request in requests {
-        // The error may concern only one command, which gets it once it is retried alone.
+        // Report a temporary error, because the failure may concern only this command. The command
+        // gets the real error when it is retried alone.
         let command = encode_body(request, config, encoder)
             .map_err(|error| MemberError::NotNow(error.to_string()))?;
         commands.push((request.question.deadline - now, command));
@@ -182,7 +183,8 @@ impl Call {
 
     fn result(&self, response: &Bytes) -> Result<Response, MemberError> {
         let answer = Answer::split(response).map_err(|error| match self.method {
-            // A retry would apply the command again, only to get the same response.
+            // Do not retry, because that would apply the command again and produce the same
+            // undecodable response.
             method::PROPOSE | method::PROPOSE_NAMED => MemberError::Unanswerable(error.in_full()),
             _ => MemberError::Unknown(error.in_full()),
         })?;
@@ -206,7 +208,8 @@ impl Call {
         if let Some(peer) = &self.peer {
             let request = Request::new(origin.id, method, body);
             let reply = peer.call(CallLane::Call, request, self.deadline).await;
-            // Only a local replica is stopped with its node. Other requests would retry until their deadlines.
+            // Close the client if the transport has shut down. Node shutdown closes only the
+            // clients of local replicas, so other requests would retry until their deadlines.
             if !self.client.is_hosted && reply.as_ref().is_err_and(is_shut_down) {
                 origin.close();
             }

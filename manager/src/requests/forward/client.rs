@@ -104,7 +104,8 @@ impl GroupClient {
                 source,
             });
         }
-        // Adding a node checks every group, which must not give each idle group a time series.
+        // Measure only the requests that had something to change. Adding a node checks every group,
+        // and that must not create a metrics time series for each idle group.
         let is_step = |result: &[u8]| {
             let result = RaftCodec::decode::<Result<Changed, GroupRefusal>>(result);
             !matches!(result, Ok(Ok(changed)) if changed.step == GroupStep::Done)
@@ -247,7 +248,7 @@ impl GroupClient {
             method::PROPOSE | method::READ_POINT | method::QUERY => {
                 origin.check_cluster().and_then(|()| origin.admit())
             }
-            // The node must still be able to transfer its leaderships.
+            // Skip the cluster check, because the node must still be able to transfer leadership.
             _ => origin.admit(),
         };
         let permit = permit.inspect_err(|error| origin.meter.record(method, Err(error)))?;
@@ -320,7 +321,7 @@ impl Drop for Waiting<'_> {
         if self.result.is_terminated() {
             return;
         }
-        // This comes first, so that a request in flight is not queued again.
+        // Close the channel first, so that a request in flight is not queued again.
         self.result.close();
         if self.result.is_empty() {
             self.queue.withdraw(self.number);

@@ -1,9 +1,9 @@
 //! The requests of one group that wait to be sent, in the order in which they were made.
 //!
-//! The queue is listed with the node that it believes to be the leader, and that node's sending task
-//! takes batches from its head. A request that has to be repeated returns to its old position. Only
-//! while requests are held up does the queue have a task of its own, which follows the leader, ends
-//! pauses and enforces the deadlines.
+//! The queue is *listed* with the presumed leader: it is registered with the local task that sends
+//! requests to that node, and the task takes batches from the queue's head. A request that has to
+//! be repeated returns to its old position. Only while requests are held up does the queue have a
+//! task of its own, which follows the leader, ends pauses and enforces the deadlines.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,15 +41,16 @@ struct State {
     in_flight: usize,
     /// The node with which the queue is listed.
     listed: Option<u64>,
-    /// Counts the listings, so that a node can tell that its own is outdated.
+    /// Increases each time the queue is listed, so that a sending task can detect a stale listing.
     listing: u64,
     /// The node that was believed to be the leader when the queue was listed.
     leader: Option<u64>,
     /// `None` for as long as a known leader serves all requests.
     retry: Option<Retry>,
-    /// Increases with each miss, so that requests that were sent together cause only one pause.
+    /// Increases when a request of the current round fails and is retried. Failures from earlier
+    /// rounds do not count, so requests that were sent together cause only one pause.
     round: u64,
-    /// The number of the newest request when the limit on bytes last held the queue back.
+    /// The value of `last_number` when the window's byte limit last blocked the queue.
     held_back: u64,
     delay: Option<Delay>,
     pace: Pace,
@@ -62,8 +63,8 @@ enum Delay {
     /// A node has not served a request.
     Missed {
         reason: String,
-        /// If the node has refused the request for now, the time that a proposal should have left
-        /// to try again.
+        /// The minimum time that a proposal must have left to be retried. Set only if the node has
+        /// temporarily refused the request.
         reserve: Option<Duration>,
     },
     /// The leader has refused a proposal, because its state machine is behind.
@@ -148,7 +149,8 @@ impl GroupQueue {
             .binary_search_by_key(&number, |request| request.number)
         {
             state.waiting.remove(position);
-            // A queue that was held back may now have a request that fits, or none at all.
+            // The head has changed, so make the queue's task dispatch again. The new head may fit
+            // into the window, or the queue may be empty.
             if position == 0 && state.wake_at.is_some() {
                 state.listed = None;
                 self.wake_by(&mut state, Instant::now());
@@ -156,7 +158,7 @@ impl GroupQueue {
         }
     }
 
-    /// Removes the next batch for the node that has this `listing`, and counts it in its `window`.
+    /// Removes the next batch and counts it in `window`, unless `listing` is stale.
     pub(super) fn take(self: &Arc<Self>, listing: u64, window: &mut Window, now: Instant) -> Turn {
         let mut state = lock(&self.state);
         let node = match state.listed {
@@ -279,7 +281,8 @@ impl GroupQueue {
 
         let is_unknown = matches!(error, MemberError::Unknown(_));
         let may_repeat = error.is_temporary() || (is_unknown && pending.question.repeatable);
-        // The caller is checked again under the lock, because it withdraws only a waiting request.
+        // Check again under the lock that the caller still waits. A caller that has left while its
+        // request was in flight would not withdraw the request from the queue.
         let is_repeated = may_repeat && !is_late && !pending.caller.is_closed();
         if is_repeated && sent.round == state.round {
             state.round += 1;
@@ -545,14 +548,15 @@ impl State {
         (batch, None)
     }
 
-    /// Returns the time that a `request` must have left to be sent after the queue's delay. With less, a
-    /// read would probably be late, and a proposal would end with an unknown outcome instead of a definite
-    /// one.
+    /// Returns the minimum time that `request` must have left to be sent, which depends on why the
+    /// queue was delayed. With less, a read would probably be late, and a proposal would end with
+    /// an unknown outcome instead of a definite one.
     fn reserve(&self, request: &Pending, window: &Window, now: Instant) -> Duration {
         let Some(delay) = &self.delay else {
             return Duration::ZERO;
         };
-        // A wrong estimate must not refuse a request that has used less than a tenth of its time.
+        // Cap the reserve, so that a wrong estimate cannot refuse a request that has used less than
+        // a tenth of its time.
         let reserve_max = request.timeout() / 10 * 9;
         let reserve = match delay {
             Delay::Full { .. } if request.is_read() => self.pace.read_reserve(),
@@ -595,7 +599,8 @@ impl State {
             }) => {
                 let has_applied = applied_at.is_some_and(|at| at >= request.started);
                 let has_progressed = has_applied || (request.is_read() && has_worked);
-                // The window of a leader that cannot commit fills up without any overload.
+                // A full window does not prove an overload, because the window also fills up if the
+                // leader cannot commit.
                 if !has_progressed && (leader.is_none() || origin.has_concerns()) {
                     no_leader("earlier requests are still in flight")
                 } else {
@@ -644,7 +649,8 @@ impl Pending {
     fn record_miss(&self, node: u64, error: &MemberError, is_late: bool, is_overload: bool) {
         let is_unanswered = match error {
             MemberError::Unreachable(_) => true,
-            // A request that is merely late may be waiting anywhere.
+            // A missed deadline does not show that the node is unresponsive, because the request
+            // may have been delayed anywhere.
             MemberError::Unknown(_) => !is_late,
             _ => false,
         };

@@ -111,15 +111,17 @@ impl Sender {
     async fn run(&self) {
         let mut in_flight = FuturesUnordered::new();
         loop {
-            // Otherwise this task would run after each caller, and send its request alone.
+            // Let other callers queue their requests first. Otherwise this task would run after
+            // each caller, and send every request alone.
             batch::collect().await;
             let has_work = self.fill(|group, attempt| in_flight.push(self.send(group, attempt)));
             if !has_work {
                 return;
             }
 
-            // tokio would interrupt a burst of responses after 128, and all others would then be
-            // polled in vain. The burst is bounded, because no request is added in the meantime.
+            // Disable tokio's cooperative budget. It would interrupt a burst of responses after
+            // 128, and the remaining attempts would then be polled without making progress. The
+            // burst is bounded, because no request is added in the meantime.
             let mut ended = tokio::select! {
                 biased;
                 ended = unconstrained(in_flight.next()) => ended,
@@ -151,7 +153,8 @@ impl Sender {
             "an empty window has held requests back"
         );
         queue.task = None;
-        // A peer can name any node as the leader, so only real leaders are remembered.
+        // Forget a node that has never applied a proposal. A peer can name any node as the leader,
+        // so the map could otherwise grow without bound.
         if queue.window.limit.applied_at().is_none() {
             queues.remove(&self.node);
         }
@@ -179,8 +182,8 @@ impl Sender {
         (group, parked)
     }
 
-    /// Frees the part of the window that the `ended` requests no longer need. The limit on bytes has
-    /// held back those up to the number `held_back`.
+    /// Frees the part of the window that the `ended` requests no longer need. Requests with numbers
+    /// up to `held_back` count as having been delayed by the byte limit.
     fn release(&self, sent: Sent, ended: &Ended, held_back: u64, now: Instant) {
         let mut queues = lock(&self.leaders.queues);
         let Some(LeaderQueue { window, .. }) = queues.get_mut(&self.node) else {

@@ -1,7 +1,7 @@
 //! Adapts the limit on the bytes in flight to one node, like a congestion window.
 //!
-//! The limit doubles with each round trip while it holds proposals back and there is no queue, and
-//! halves while proposals are slow.
+//! The limit doubles with each round trip while it holds proposals back and their latency shows no
+//! queueing. It halves while proposals are slow.
 
 use std::time::Duration;
 
@@ -16,21 +16,23 @@ const LIMIT_MIN: usize = 32 << 10;
 /// A proposal is slow if it is in flight for longer than its timeout divided by this number.
 const SLOW_DIVISOR: u32 = 4;
 
-/// The lower bound on that time, which keeps a short timeout on a long path from being mistaken for an
-/// overload.
+/// The lower bound on the threshold for a slow proposal. It keeps a short timeout on a long path
+/// from being mistaken for an overload.
 const SLOW_MIN: Duration = Duration::from_secs(1);
 
-/// The upper bound on that time, which keeps a patient caller from building a queue for everyone else.
+/// The upper bound on the threshold for a slow proposal. It keeps a caller with a long timeout from
+/// building a queue for everyone else.
 const SLOW_MAX: Duration = Duration::from_millis(2_500);
 
-/// The limit grows while proposals queue for at most the time after which they are slow, divided by
-/// this number. The margin is wide because the limits of all nodes grow together.
+/// The limit grows only while the queueing delay is at most the threshold for a slow proposal
+/// divided by this number. The margin is wide because the limits of all nodes grow together.
 const QUEUE_DIVISOR: u32 = 8;
 
 /// The longest latency is remembered for twice its length, and at least this long.
 const MEMORY_MIN: Duration = Duration::from_secs(1);
 
-/// A latency that is this many times shorter shows that the cause of the longest one has passed.
+/// If the latest latency is this many times shorter than the longest one, the longest one counts as
+/// an outlier and is forgotten sooner.
 const OUTLIER_FACTOR: u32 = 4;
 
 /// A proposal that is no longer in flight.
@@ -70,8 +72,8 @@ pub(super) struct Limit {
     base: Option<Duration>,
     longest: Option<Measurement>,
     latest: Option<Measurement>,
-    /// The longest time for which a proposal was in flight without being applied, since the latest
-    /// one that was.
+    /// The longest time in flight among the proposals that ended without being applied. Reset
+    /// whenever a proposal is applied.
     overdue: Duration,
     /// The last deadline among the proposals of all groups, since proposals began to wait.
     last_deadline: Option<Instant>,
@@ -98,9 +100,10 @@ impl Limit {
 
     /// Returns the time that a proposal should have left when it is admitted, which is at most `max`.
     ///
-    /// In an overload, each proposal is admitted with just this time left. If that is too short, none
-    /// is applied, so only the overdue ones can show that the latency has risen. They at most double
-    /// the reserve, because an outage must not cause all waiting proposals to be refused.
+    /// In an overload, each proposal is admitted with just this time left. If the reserve is too
+    /// short, no proposal is applied, so only `overdue` can show that the latency has risen.
+    /// `overdue` can at most double the reserve, because an outage must not cause all waiting
+    /// proposals to be refused.
     pub(super) fn reserve(&self, max: Duration, now: Instant) -> Duration {
         let (Some(longest), Some(latest)) = (self.longest, self.latest) else {
             return Duration::ZERO;
@@ -112,8 +115,9 @@ impl Limit {
         };
         let reserve = with_margin(longest.latency).min(max);
 
-        // If this would refuse every waiting proposal, a burst has ended. The latency is then unlikely to
-        // rise above its peak, and no other proposal could use the room.
+        // Use a shorter reserve if this one would refuse every waiting proposal, which means that a
+        // burst has ended. The latency is then unlikely to rise above its peak, and no other
+        // proposal could use the room.
         if self.last_deadline.is_some_and(|last| last <= now + reserve) {
             let shorter = longest.latency.max(with_margin(latest.latency));
             return shorter.min(max);
@@ -140,7 +144,7 @@ impl Limit {
         let Sample { bytes, took, .. } = sample;
         let slow = (sample.timeout / SLOW_DIVISOR).clamp(SLOW_MIN, SLOW_MAX);
         if took > slow {
-            // The part of the limit that is not in use has not caused the delay.
+            // Reduce from the bytes in use, because the unused part of the limit caused no delay.
             let in_use = self.bytes.min(in_flight);
             let reduced = in_use.saturating_sub(bytes / 2);
             self.bytes = reduced.max(LIMIT_MIN);
@@ -169,7 +173,8 @@ impl Limit {
                 None => took,
             };
             self.base = Some(base);
-            // One large proposal more or less changes the latency of all others.
+            // Estimate the latency after the limit has grown, because even one more large proposal
+            // delays all others.
             let growth = bytes as f64 / in_flight.max(1) as f64;
             let latency_after_growth = took.mul_f64(1.0 + growth);
             let has_short_queue = took <= base + slow / QUEUE_DIVISOR;

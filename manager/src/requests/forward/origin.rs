@@ -194,8 +194,8 @@ impl Origin {
         self.outvoted.load(Ordering::Relaxed)
     }
 
-    /// Records that the local replica holds a history that its group has left. All further requests
-    /// are refused.
+    /// Records that the local replica holds a history that its group has abandoned. All further
+    /// requests are refused.
     pub(crate) fn mark_contradicted(&self) {
         self.contradicted.store(true, Ordering::Relaxed);
     }
@@ -222,7 +222,7 @@ impl Origin {
         self.check_cluster()
     }
 
-    /// Checks that most of this node's members are not known to belong to another cluster.
+    /// Fails if most members of this node's cluster are known to belong to another cluster.
     pub(crate) fn check_cluster(&self) -> Result<(), RequestError> {
         if self.concerns.is_outnumbered.load(Ordering::Relaxed) {
             return Err(RequestError::OtherCluster {
@@ -294,8 +294,8 @@ impl Origin {
         }
     }
 
-    /// Adds those of `voters` to which there is no link to `text`, each with the cause. The health
-    /// report lists the causes only after its grace period, and they are not repeated then.
+    /// Adds the unreachable `voters` to `text`, each with the cause. A cause is omitted if the
+    /// health report already lists it, which happens only after the report's grace period.
     pub(super) fn with_unreachable(&self, text: String, mut voters: Vec<u64>) -> String {
         voters.retain(|&voter| !reaches(&self.handle, voter));
         voters.truncate(PEERS_NAMED_MAX);

@@ -15,16 +15,17 @@ pub(crate) const BEHIND_RESERVE: Duration = Duration::from_secs(1);
 /// The time for which a leader counts as working after it has served a request.
 const WORKING_TIME: Duration = Duration::from_secs(2);
 
-/// A queue makes one attempt for each of its proposals in this time.
+/// While the leader is behind, a queue retries once per waiting proposal in this interval.
 const CHANCE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The number of attempts that every queue makes in addition, so that a node with few clients is served too.
+/// The number of additional attempts that every queue makes per `CHANCE_INTERVAL`, so that a node
+/// with few clients is served too.
 const EXTRA_CHANCES: u32 = 32;
 
 /// The shortest mean pause, which limits the cost of the retries.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 
-/// A shorter latency moves the estimate by one part in this many.
+/// A shorter read latency lowers the estimate by the difference divided by this number.
 const LATENCY_PARTS: u32 = 16;
 
 /// The recent progress of one queue.
@@ -57,8 +58,8 @@ impl Pace {
         self.served_at.is_some_and(|served_at| served_at >= since)
     }
 
-    /// Records that a read or a query was in flight for the time `took`, whatever its result. If the
-    /// reserve is too short, only the failures can show that.
+    /// Records that a read or a query was in flight for the time `took`, whatever its result.
+    /// Failures count too, because only they can show that the reserve is too short.
     pub(super) fn record_read(&mut self, took: Duration) {
         let excess = self.read_latency.saturating_sub(took);
         self.read_latency = took.max(self.read_latency - excess / LATENCY_PARTS);
@@ -69,10 +70,12 @@ impl Pace {
         2 * self.read_latency
     }
 
-    /// Records that a leader that is behind has refused a proposal with the time `left` of its `timeout`.
+    /// Records that a leader refused a proposal because its state machine is behind. The proposal
+    /// had the time `left` remaining, out of its `timeout`.
     ///
-    /// The clients of other nodes can keep the leader's backlog too long for every proposal that has only
-    /// the reserve left. The reserve then grows, so that this queue is not starved.
+    /// The clients of other nodes can keep the leader's backlog so long that the leader refuses
+    /// every proposal that has only the reserve left. The reserve then grows, so that this queue is
+    /// not starved.
     pub(super) fn record_behind(&mut self, left: Duration, timeout: Duration, now: Instant) {
         let reserve = self.behind_reserve(timeout);
         let has_time_to_spare = left > reserve * 3 / 2;
@@ -96,8 +99,9 @@ impl Pace {
     /// Returns the mean pause between the attempts on a leader that is behind, or `None` for the usual
     /// backoff. `timeout` is that of the oldest of the `waiting` proposals.
     ///
-    /// Each attempt gets the room that has become free since the previous attempt of any node. A queue
-    /// therefore retries in proportion to its length, so that all clients have the same chances.
+    /// An attempt gets whatever backlog capacity the leader has freed since the last attempt from
+    /// any node. A queue therefore retries in proportion to its length, so that all clients have
+    /// the same chances.
     pub(super) fn behind_pause(
         &self,
         waiting: usize,

@@ -70,8 +70,9 @@ pub(super) trait Command: Any + Send + Sync {
     fn encode(&self, config: &TransportConfig, encoder: ValueEncoder)
     -> Result<Bytes, MemberError>;
 
-    /// Passes the commands of `requests` to the local Raft without encoding them. Returns `None` unless
-    /// they have the type of this command, and the handle of its caller has a local Raft.
+    /// Passes the commands of `requests` to the local Raft without encoding them. Returns `None`
+    /// unless all of them have the same type as this command, and this command was proposed through
+    /// a handle with a local Raft.
     fn propose_here(&self, requests: &[Pending]) -> Option<Replying>;
 
     /// Records that the leader has responded with the result of the command.
@@ -83,7 +84,7 @@ pub(crate) type Reply = Result<Vec<Outcome<Response>>, MemberError>;
 
 pub(crate) type Replying = BoxFuture<'static, Reply>;
 
-/// Returns the result of a parked proposal.
+/// A future that returns the result of a parked proposal.
 pub(super) type Proposing = BoxFuture<'static, Result<Response, MemberError>>;
 
 /// Requests whose attempt has ended.
@@ -169,7 +170,7 @@ impl Pending {
         let method = self.question.method;
         let was_repeated = self.lost.is_some();
         if let Ok(responded) = &result {
-            // The caller of a read point goes on to wait for its replica.
+            // After a read point, the caller waits for its local replica to apply that entry.
             let stage = match method {
                 method::READ_POINT => Stage::Apply,
                 _ => Stage::Queue,
@@ -195,7 +196,8 @@ impl Pending {
             command.record_applied();
         }
 
-        // The caller may make its next request immediately.
+        // Release these before responding, because the caller may make its next request
+        // immediately.
         drop(self.permit);
         drop(self.question);
         let served = result.map(|responded| Served {

@@ -71,8 +71,9 @@ pub struct Proposed<C: RaftTypeConfig> {
 /// A command's log ID and the state machine's response.
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
-/// A sequence number that is released when its proposal succeeds, and dropped when it ends in any way,
-/// whether or not the caller is polled.
+/// A sequence number that a proposal holds. The number is released when the proposal succeeds, and
+/// the handle is dropped when the proposal ends in any way. Neither step depends on the caller's
+/// future being polled.
 pub(crate) type Held = Option<Number>;
 
 /// Passes proposals directly to the local Raft, without using the network.
@@ -149,7 +150,8 @@ impl GroupClient {
         held: Held,
     ) -> Result<Proposed<C>, RequestError> {
         let origin = &*self.origin;
-        // The local Raft does not need the encoded bytes, and it may hold many proposals.
+        // Keep the encoded bytes only if the command will be forwarded. The local Raft does not
+        // need them, and they would waste memory while it holds many proposals.
         let will_be_sent = !here.as_ref().is_some_and(|writer| writer.seems_to_lead());
         let checked = Checked::new(&origin.handle, command, will_be_sent)
             .map_err(|error| origin.error(origin.me(), error))

@@ -1,4 +1,4 @@
-//! Decides how many requests of a queue are sent while they do not find a leader that serves them.
+//! Decides how many requests a queue sends while no leader is serving them.
 //!
 //! A group may be without a leader, or refuse thousands of proposals, for seconds. If each request
 //! retried on its own, the retries would use up the CPU time and the bandwidth that other groups need.
@@ -17,11 +17,11 @@ use super::route::{Route, Step};
 /// The number of requests that may follow each accepted one.
 const GROWTH: usize = 8;
 
-/// The same number for a leader that is behind. It is lower, so that a queue whose attempt has
-/// succeeded by chance does not keep an advantage.
+/// Replaces `GROWTH` while the leader's state machine is behind. It is lower, so that a queue whose
+/// attempt has succeeded by chance does not keep an advantage.
 const PACED_GROWTH: usize = 2;
 
-/// The longest pause on such a leader, as a multiple of the mean pause.
+/// The longest pause while the leader is behind, as a multiple of the mean pause.
 const PAUSE_FACTOR_MAX: f64 = 3.0;
 
 /// The next step of a queue.
@@ -39,7 +39,7 @@ pub(super) struct Retry {
     route: Route,
     /// The latest node that was believed to be the leader.
     leader: Option<u64>,
-    /// The node that the route has chosen, until a request misses there.
+    /// The node that the route has chosen, until it fails to serve a request.
     target: Option<u64>,
     /// The number of requests that may still be sent before the next pause.
     credit: usize,
@@ -84,7 +84,8 @@ impl Retry {
         }
 
         if let (Some(leader), Some(mean)) = (leader, self.mean_pause) {
-            // With exponential pauses, the gap before an attempt is equally long for every node.
+            // Use exponentially distributed pauses, so that the expected gap since the previous
+            // attempt of any node is the same for all nodes.
             let factor = -(1.0 - random).ln();
             return self.next_paced(leader, mean.mul_f64(factor.min(PAUSE_FACTOR_MAX)), now);
         }
@@ -109,7 +110,8 @@ impl Retry {
                 if self.has_credit() {
                     return Next::Send(node);
                 }
-                // Requests in flight may take any time, so the queue does not only wait for them.
+                // The credit is used up. Start a timed pause, because the requests in flight may
+                // take arbitrarily long to earn more credit.
                 self.route.pause(random)
             }
             Step::Wait(pause) => pause,
@@ -164,8 +166,9 @@ impl Retry {
         }
     }
 
-    /// Records that `node` did not serve a request. Only a request that is repeated has a reason `why`,
-    /// which may cause a pause. The others that were sent to the same target are then ignored.
+    /// Records that `node` did not serve a request. `why` is set only if the request will be
+    /// retried, and may cause a pause. A failure on any node other than the current target leaves
+    /// the route unchanged.
     pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
         if self.mean_pause.is_some() && matches!(why, Some(MemberError::Behind)) {
             self.credit = 0;

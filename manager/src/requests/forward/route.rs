@@ -32,7 +32,7 @@ pub(crate) struct Route {
     /// The position of the next member to try. While no leader is known, members are tried in
     /// round-robin order.
     turn: usize,
-    /// The number of those members.
+    /// The number of members in the round-robin order.
     members: usize,
     /// The leader that the latest redirect has named.
     hint: Option<u64>,
@@ -86,7 +86,7 @@ impl Route {
         }
     }
 
-    /// Returns the time to wait before the next attempt, which then needs no further wait.
+    /// Returns the time to wait before the next attempt, and clears `must_wait`.
     pub(crate) fn pause(&mut self, random: f64) -> Duration {
         self.must_wait = false;
         self.backoff.next_wait(random)
@@ -109,7 +109,8 @@ impl Route {
             }
             // Try the next member immediately, until all have been tried.
             MemberError::NotHosted(_) if self.not_hosted + 1 < self.members => self.not_hosted += 1,
-            // The cause is a lost link or a busy node, so there is no election to wait for.
+            // Retry immediately if a leader is known. The cause is a lost link or a busy node, so
+            // there is no election to wait for.
             MemberError::Unknown(_) if self.hints < HINTS_MAX => {
                 self.hints += 1;
                 self.must_wait = true;

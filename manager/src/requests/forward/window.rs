@@ -5,10 +5,10 @@
 //! and the groups commit only commands whose callers have given up. The excess therefore waits on
 //! the node where it originates, and can be refused there with the certainty that it had no effect.
 //!
-//! Only proposals count in bytes, and only until they no longer need the network. A group may always
-//! use an equal share of the bytes, and gets an equal share of the calls, so its requests do not wait
-//! for those of an overloaded or stuck group. Each request of a batch counts as a call, because it needs
-//! one of its own if it is parked. This module performs no I/O.
+//! Only proposals count in bytes, and only until they no longer need the network. A group may
+//! always use an equal share of the bytes, and gets an equal share of the calls, so its requests do
+//! not wait for those of an overloaded or stuck group. Each request of a batch counts as a call,
+//! because a parked proposal needs its own call to collect its result. This module performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,12 @@ use tokio::time::Instant;
 
 use super::limit::{Limit, Sample};
 
-/// The number of calls in flight to a peer. The rest of the Call lane is left to the node's own calls.
+/// The maximum number of calls in flight to a peer. The rest of the Call lane is left to the node's
+/// own calls.
 pub(super) const PEER_CALLS_MAX: usize = CALLS_IN_FLIGHT_MAX - 16;
 
-/// Any group may take a call while at least one part in this many is free. A single group therefore gets
-/// three quarters, which is also the limit of the Call lane.
+/// Any group may start a call while more than `calls_max / PLENTY_DIVISOR` calls are free. A single
+/// group therefore gets three quarters, which is also the limit of the Call lane.
 const PLENTY_DIVISOR: usize = 4;
 
 /// The number of calls that are reserved for groups that have none in flight.
