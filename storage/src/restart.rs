@@ -1,4 +1,4 @@
-//! The list of the files that a start reads, and the periodic check that they are still there.
+//! Lists the files that a node reads at startup, and checks periodically that they still exist.
 //!
 //! A running node rarely reads these files again, so it would not notice that a clean-up job has deleted
 //! one. The code that reads a file during the start therefore adds a check for it. That check writes the file
@@ -176,7 +176,8 @@ impl Drop for RestartCheck {
         let mut locked = lock(&state);
         locked.losses.remove(&self.key);
         let check = locked.checks.remove(&self.key);
-        // The check may own other checks, whose destructors need the lock.
+        // Unlock before dropping the check. It may own other checks, whose destructors need the
+        // lock.
         drop(locked);
         drop(check);
     }

@@ -74,7 +74,8 @@ impl Runner {
         }
     }
 
-    /// Runs `work` like [`Runner::run_unsynced`], if it is expected to take only microseconds.
+    /// Works like [`Runner::run_unsynced`], but for `work` that is expected to take only
+    /// microseconds.
     pub(crate) async fn run_short<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Wakeups) -> io::Result<T> + Send + 'static,
@@ -101,7 +102,8 @@ impl Runner {
         }
     }
 
-    /// Runs `work` like [`Runner::run`]. It does not sync, so a simulator adds no delay.
+    /// Runs `work` like [`Runner::run`]. The work does not sync any file, so a simulator adds no
+    /// delay.
     pub(crate) async fn run_unsynced<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,

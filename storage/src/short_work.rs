@@ -54,7 +54,8 @@ impl Wakeups {
     }
 }
 
-/// The short work of a node's groups. Each has at most one batch and one turn of reads here.
+/// The short work of a node's groups. Each group has at most one batch of entries to apply and one
+/// turn of reads here.
 #[derive(Default)]
 pub(crate) struct ShortWork(Mutex<Jobs>);
 
@@ -66,8 +67,8 @@ struct Jobs {
 }
 
 impl ShortWork {
-    /// Runs `work`, which must not panic, and continues even if the future is dropped. A runtime with a
-    /// single thread runs it directly.
+    /// Runs `work`, which must not panic. The work continues even if the future is dropped. A
+    /// runtime with a single thread runs it directly.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Wakeups) -> io::Result<T> + Send + 'static,

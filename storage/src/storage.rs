@@ -200,7 +200,8 @@ impl Storage {
                 sink.write(&chunk).await?;
             }
 
-            // A vote must never be behind the log. This one is for a leader that has already won.
+            // The vote must never be behind the log, so raise it to the leader of the snapshot's
+            // last entry if necessary. That leader has already won its election.
             let voted = log.get_log_reader().await.read_vote().await?;
             if let Some(last) = &position.last_log_id {
                 let is_vote_behind = match &voted {

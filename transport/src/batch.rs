@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time that one piece of Raft work may take on average for a turn to count as Raft work. In
-/// one turn, every task that is ready runs once. If a turn takes longer, the time goes to the
-/// application's tasks, and the batch does not wait for them a second time.
+/// The longest average time per piece of Raft work at which a turn still counts as Raft work. In
+/// one turn, every task that is ready runs once. A slower turn is assumed to have been spent on the
+/// application's tasks, so the batch is closed instead of waiting for them again.
 const WORK_TIME_MAX: Duration = Duration::from_micros(50);
 
 /// The time after which a batch is closed at the end of the current turn.
@@ -86,8 +86,8 @@ impl Future for Collect {
         }
 
         self.turns += 1;
-        // This goes to the back of the run queue. tokio's `yield_now` would instead wait for up to
-        // 61 polls of the application's tasks, however long they take.
+        // Waking itself moves the task to the back of the run queue. tokio's `yield_now` would
+        // instead wait for up to 61 polls of the application's tasks, however long they take.
         context.waker().wake_by_ref();
         Poll::Pending
     }

@@ -6,8 +6,8 @@
 //! further details. Only these codes can be treated as fatal, because anyone on the network path
 //! can forge a TLS alert or a QUIC transport error.
 //!
-//! A code that a wrong address can explain is never fatal. Addresses get reused and DNS lags, so
-//! the next lookup may already lead to the right node.
+//! A code is never fatal if dialling a wrong address could cause it. Addresses get reused and DNS
+//! lags, so the next lookup may already lead to the right node.
 
 use std::fmt;
 

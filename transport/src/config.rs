@@ -193,8 +193,8 @@ pub struct TransportConfig {
     /// How long an append stream with a request in flight may make no progress before it is aborted
     /// (default 5 s, at most one day). Progress means that a response arrives or the peer consumes
     /// more bytes. The default is far above any heartbeat interval, because a slow path or disk
-    /// does not mean that the peer is dead. Once a request has arrived, the peer gets this much more
-    /// time for each 8 MiB of it.
+    /// does not mean that the peer is dead. Once a request has arrived, the peer gets this duration
+    /// again for each 8 MiB of the request.
     pub append_stall_limit: Duration,
     /// The time window within which the heartbeats of all groups to one peer are collected into a
     /// batch (default 2 ms, at most 10 ms).
@@ -496,7 +496,8 @@ const HANDSHAKES_CEILING: usize = 4_096;
 /// The largest timeout that may be configured for one step of a handshake.
 const HANDSHAKE_STEP_CEILING: Duration = Duration::from_secs(30);
 
-/// The largest entry that may be configured. On 32-bit platforms, a semaphore counts hardly more bytes.
+/// The largest entry size that may be configured. A semaphore counts these bytes, and on 32-bit
+/// platforms it cannot hold many more permits than this.
 const REPLICATED_ENTRY_CEILING: usize = 500 << 20;
 
 /// A setting's name and value.

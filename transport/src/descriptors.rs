@@ -2,8 +2,9 @@
 //! used up its descriptors cannot stop them. This module is public only so that Quicraft's other
 //! crates can use it.
 //!
-//! The system gives a process no descriptor whose number reaches its soft limit. The reserve is the
-//! range just above that limit, which is raised only for the duration of one of our own calls.
+//! The system only allocates descriptors whose numbers are below the process's soft limit. The
+//! reserve is the range just above that limit. To use the reserve, this module raises the limit for
+//! the duration of one call.
 
 use std::io;
 

@@ -323,8 +323,8 @@ pub enum Event {
         /// The new lowest release number, or `None` if it is no longer known.
         to: Option<u64>,
     },
-    /// A link has lost about as many packets as it has sent in batches, and sends single datagrams for a
-    /// while. That costs CPU time and throughput.
+    /// A link has temporarily stopped batching datagrams, because it lost about as many packets as
+    /// it sent in batches. Sending single datagrams costs CPU time and throughput.
     ///
     /// A short outage causes this too. If batches are lost again afterwards, a driver probably drops sends
     /// with [segmentation offload](crate::TransportConfig::segmentation_offload). The pause then grows, and
@@ -444,7 +444,7 @@ impl Event {
 
     /// Returns whether the event needs an operator's immediate attention.
     const fn is_alarm(&self) -> bool {
-        // An operator has asked for the removal.
+        // A removal is not an alarm, because an operator has asked for it.
         if let Self::Evicted { code, .. } | Self::Parked { code, .. } = self
             && matches!(code, CloseCode::Removed)
         {
@@ -481,7 +481,8 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn new(node: NodeId) -> Self {
-        // A series that first appears with the value 1 shows no increase, so an alert would miss it.
+        // Create these counters with the value 0. A series that first appears with the value 1
+        // shows no increase, so an alert would miss the first event.
         for name in [
             "dial_failed",
             "duplicate_node",

@@ -66,8 +66,9 @@ impl FolderLock {
 impl Drop for FolderLock {
     fn drop(&mut self) {
         held().remove(&self.path);
-        // Closing the file is not enough while another thread spawns a process, because the child
-        // shares the lock until it executes its program. If this fails, closing is the fallback.
+        // Unlock explicitly. Closing the file is not enough while another thread spawns a process,
+        // because the child shares the lock until it executes its program. If unlocking fails,
+        // closing the file is the fallback.
         drop(FileExt::unlock(&self.file));
     }
 }

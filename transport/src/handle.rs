@@ -180,8 +180,8 @@ impl TransportHandle {
         self.local.fault.get_or_init(|| fault.to_owned());
     }
 
-    /// Ends the wait that [`TransportBuilder::hold_connections`](crate::TransportBuilder::hold_connections)
-    /// has asked for.
+    /// Starts accepting the incoming connections that were held back by
+    /// [`TransportBuilder::hold_connections`](crate::TransportBuilder::hold_connections).
     #[doc(hidden)]
     pub fn accept_connections(&self) {
         self.local.start_accepting();
@@ -369,16 +369,17 @@ impl TransportHandle {
         }
     }
 
-    /// Writes the files in the incarnation's directory again that have been deleted or shortened, or cannot
-    /// be read. This covers every file that this incarnation has read or written, and blocks on disk I/O.
+    /// Rewrites the files in the incarnation's directory that are missing, truncated or unreadable.
+    /// This covers every file that this incarnation has read or written, and blocks on disk I/O.
     ///
-    /// **Call this only if the node refuses to start without its Raft logs.** These files tell its peers that
-    /// it still has its data. This method is for Quicraft's other crates.
+    /// **Call this only if the node refuses to start without its Raft logs.** The node's peers
+    /// treat these files as proof that it still has its data. This method is for Quicraft's other
+    /// crates.
     ///
     /// # Errors
     ///
-    /// Returns [`IncarnationError::Changed`] if a file has another text, `Io` if a file cannot be written,
-    /// and `ShutDown` if the transport has been shut down.
+    /// Returns [`IncarnationError::Changed`] if a file has different contents, `Io` if a file
+    /// cannot be written, and `ShutDown` if the transport has been shut down.
     #[doc(hidden)]
     pub fn restore_files(&self) -> Result<(), IncarnationError> {
         let files = lock(&self.local.incarnation).files()?;

@@ -1,9 +1,9 @@
 //! Allocates large, short-lived buffers so that their memory returns to the operating system.
 //!
-//! glibc maps a large allocation by itself, and unmaps it when it is freed. But freeing one of up to
-//! 32 MiB also makes glibc keep allocations of that size from then on, and up to twice that much free
-//! memory for each thread. A large buffer therefore gets a capacity above 32 MiB. The pages that it
-//! does not use take no memory.
+//! glibc gives a large allocation its own memory mapping, and unmaps it when it is freed. But after
+//! freeing such an allocation of up to 32 MiB, glibc serves that size from its heap instead, and
+//! retains up to twice that much free memory for each thread. A large buffer therefore gets a
+//! capacity above 32 MiB. The pages that it does not use take no memory.
 
 use std::io::{self, Write};
 use std::ops::Deref;
@@ -49,7 +49,8 @@ impl LargeBuffer {
             return;
         }
 
-        // A reallocation might extend the buffer where it is, instead of mapping it.
+        // Copy into a new buffer, because a reallocation might extend the old buffer in place
+        // instead of giving it its own mapping.
         let mut mapped = Vec::with_capacity(capacity_for(size));
         mapped.extend_from_slice(&self.0);
         self.0 = mapped;

@@ -14,8 +14,9 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Returns whether the snapshot that a restart would load is missing or cannot be opened. Its header
     /// and its trailer are verified, but not its data. Waits for any snapshot that is being written.
     ///
-    /// A running node checks this [periodically](crate::limits::RESTART_CHECK_INTERVAL), and builds a new
-    /// snapshot. Do the same just before you stop, because only the state in memory can replace the file.
+    /// A running node checks this [periodically](crate::limits::RESTART_CHECK_INTERVAL), and builds
+    /// a new snapshot. Call this method just before you stop too, because only the state in memory
+    /// can replace the file.
     ///
     /// # Cancel safety
     ///
@@ -44,7 +45,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// too. This function blocks.
     fn check_file(&self) -> Result<(), LostFile> {
         let failure = self.0.snapshots.error();
-        // The turn's holder may be replacing the file. Otherwise the next check finds the loss.
+        // If `snapshot_turn` is locked, its holder may be replacing the file, so skip this check
+        // unless the last attempt failed. If the file stays lost, the next check notices.
         let turn = self.0.snapshot_turn.try_lock().ok();
         if turn.is_none() && failure.is_none() {
             return Ok(());
@@ -65,7 +67,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         }
     }
 
-    /// Returns whether a restart would load a snapshot, and the state could replace that snapshot.
+    /// Returns whether a restart would load a snapshot, and the state in memory could be used to
+    /// write that snapshot again.
     fn needs_file(&self) -> bool {
         self.0.durability.is_none()
             && lock(&self.0.snapshot_bytes).is_some()

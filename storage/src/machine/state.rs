@@ -49,8 +49,8 @@ pub trait State: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// After an error or a panic, the digest is computed once more. If that fails too, while it
-    /// succeeds on a majority of the voters, this replica is outvoted.
+    /// After an error or a panic, the digest is computed once more. If the second attempt fails
+    /// too, but a majority of the voters can compute their digests, this replica is outvoted.
     fn digest(&self) -> io::Result<Option<Digest>> {
         Ok(None)
     }

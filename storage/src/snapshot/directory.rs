@@ -92,8 +92,9 @@ impl SnapshotDirectory {
                 self.disk.remove(&name)?;
             }
         }
-        // The last process may have died between a rename and its sync. The log must not be purged
-        // on the strength of a snapshot that a power failure could still undo.
+        // Sync the directory, because the last process may have died between a rename and its sync.
+        // A power failure could otherwise undo a snapshot after the log that it covers has been
+        // purged.
         self.disk.sync()
     }
 
@@ -340,7 +341,7 @@ impl Snapshots {
         self.is_owner(&lock(&self.directory.owners))
     }
 
-    /// Runs `check` periodically, for as long as the result is kept.
+    /// Runs `check` periodically, until the returned value is dropped.
     pub(crate) fn add_check(
         &self,
         check: impl Fn() -> Result<(), LostFile> + Send + Sync + 'static,
@@ -404,8 +405,9 @@ impl Snapshots {
 
     /// Starts a new snapshot whose size is unknown, but is expected to be about `bytes` bytes.
     ///
-    /// If the disk lacks that room, the snapshot may still be small enough, because data may have
-    /// been deleted. Such snapshots take turns, so that they do not fail because of each other.
+    /// If the disk lacks that room, the snapshot is still attempted, because deletions may have
+    /// made the state smaller. Such snapshots are written one at a time, so that they do not
+    /// compete for the remaining space.
     pub(crate) async fn growing_draft(&self, bytes: u64) -> io::Result<Draft> {
         if let Some(claim) = self.directory.watch.claim(bytes).await {
             return self.create(claim, None).await;

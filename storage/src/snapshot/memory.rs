@@ -1,7 +1,8 @@
 //! Limits the memory that the snapshots of all groups use at the same time.
 //!
-//! Saving a state in memory usually takes two more copies of it. Groups that are written evenly are
-//! due for their snapshots together, so a node would briefly need three times the size of all states.
+//! Saving a state in memory usually takes two more copies of it. Groups with equal write rates are
+//! due for their snapshots at the same time, so without a limit a node would briefly need three
+//! times the size of all states.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const PERMITS: u32 = 1_024;
 /// How long one snapshot may hold up others. A slow state must not stop the snapshots of other groups.
 const TURN_MAX: Duration = Duration::from_secs(2);
 
-/// The turns of one node's snapshots.
+/// The permits that limit how much state one node saves concurrently.
 #[derive(Debug)]
 pub(crate) struct MemoryTurns(Semaphore);
 

@@ -66,7 +66,8 @@ pub(crate) struct OnUnreadable(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
 impl OnUnreadable {
     /// Calls the function, and returns the error for the reader of the snapshot.
     pub(crate) fn report(&self, error: &io::Error) -> io::Error {
-        // The usual advice for a damaged file, to replace the node, does not apply here.
+        // Use only the description of the damage. The full message advises replacing the node,
+        // which is unnecessary here.
         let reason = match Damage::of(error) {
             Some(damage) => damage.description.clone(),
             None => error.to_string(),
@@ -149,7 +150,8 @@ fn no_data() -> io::Error {
     io::Error::other("the snapshot has no stored data")
 }
 
-/// Reads a snapshot for a copy, and holds the snapshot from its first block until it is dropped.
+/// Reads a snapshot for another node or a backup. The reader is registered as a holder of the
+/// snapshot from its first block until the reader is dropped.
 struct Reader {
     contents: Contents,
     /// The index of the first entry after the snapshot.

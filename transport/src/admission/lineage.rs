@@ -14,9 +14,11 @@
 //! incarnations that the real peers never had. Each side then finds the other outdated. Such a
 //! *fork* does not show which side is the copy, so neither node is told that it was restored.
 //!
-//! A peer that was down during a restore still refuses the node afterwards, which must not make the node
-//! start over. The node cannot tell that from a second restore, because a copy keeps whatever it has
-//! recorded. So it reports the time of its last restore, and the peer checks whether it has seen that one.
+//! A peer that was down while a node was restored still refuses that node afterwards. This refusal
+//! must not make the node repeat its recovery. The node itself cannot distinguish this case from a
+//! second restore, because a copy of its directory includes whatever it has recorded. The node
+//! therefore reports the time of its last restore, and the peer checks whether it has seen that
+//! restore.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -85,12 +87,14 @@ fn short(boot: u128) -> u64 {
     u64::try_from(boot & u128::from(u64::MAX)).unwrap_or(UNKNOWN)
 }
 
-/// Returns whether a record is evidence about a peer. `own_uid` is this node's cluster ID. The flags say
-/// whether the recorded incarnation and the peer have a cluster ID.
+/// Returns whether the record of an earlier incarnation may be used to check a peer. `own_uid` is
+/// this node's cluster ID. The flags say whether the recorded incarnation and the peer have a
+/// cluster ID.
 ///
-/// An incarnation without one may have run on an empty directory while its volume was not mounted, so
-/// it says nothing about a peer with one. Once this node has a cluster ID, only the epoch of a peer
-/// without one is checked. Such a peer is either new or has lost its disk, and needs a link to find out.
+/// An incarnation without a cluster ID may have run on an empty directory while its volume was not
+/// mounted, so its record is not used against a peer that has a cluster ID. If this node has a
+/// cluster ID and the peer has none, only the peer's epoch is checked. Such a peer is either new or
+/// has lost its disk, and needs a link to find out which.
 const fn applies(own_uid: u128, was_registered: bool, is_registered: bool) -> bool {
     if is_registered {
         was_registered
@@ -149,7 +153,8 @@ impl Lineage {
             .map(|earlier| self.boot_of(earlier).unwrap_or(UNKNOWN));
         self.boots = iter::once(short(boot)).chain(ancestors).collect();
 
-        // An older release has run since, and may have been told to forget a peer.
+        // A gap in the epochs means that an older release has run without updating this history.
+        // Discard the records of the peers, because that release may have been told to forget one.
         if self.epoch.saturating_add(1) < epoch {
             self.peers.clear();
         }
@@ -170,8 +175,8 @@ impl Lineage {
         self.boots.iter().skip(1).copied().collect()
     }
 
-    /// Records that this node has learned of its restore at the Unix time `now`, in seconds. The peers that
-    /// readmit the node learn the time with that very handshake.
+    /// Records that this node has learned of its restore at the Unix time `now`, in seconds. A peer
+    /// learns this time from the same handshake in which it readmits the node.
     pub(crate) fn begin_restore(&mut self, now: u64) {
         self.behind = true;
         self.last_restore = now.max(self.last_restore.saturating_add(1));
@@ -236,8 +241,9 @@ impl Lineage {
     /// Returns whether `peer` has started too often to list the incarnation `last`, and has never had
     /// a link to this node from its present directory.
     ///
-    /// A missing record proves that only if the peer would have stored one. It stores none of a node
-    /// that has no epoch, and with a cluster ID it may have met this node before this node had one.
+    /// If the peer has no record of this node, that proves the lack of a link only if the peer
+    /// would have stored a record. It stores none for a node that has no epoch. A peer with a
+    /// cluster ID also stores none if it met this node before this node had a cluster ID.
     fn is_stranger(&self, last: &Admitted, peer: &Introduction, version: u16) -> bool {
         let is_out_of_reach = peer.epoch.saturating_sub(last.epoch) > ANCESTORS_MAX as u64;
         let would_have_record =
@@ -282,7 +288,8 @@ impl Lineage {
             return Ok(());
         }
 
-        // A peer that still reports its restore has not finished it, or not restarted since.
+        // Use `MissedRestore` only if the peer no longer sets `restored`. A peer that still sets it
+        // has not finished its restore, or has not restarted since finishing.
         if has_missed && !peer.restored {
             let detail = "the peer was restored while it had no link to this node; call forget_peer \
                           for it, or run `quicraft forget`";
@@ -369,7 +376,7 @@ impl Lineage {
         text
     }
 
-    /// Adds the times in the output of [`Lineage::restores_text`].
+    /// Parses the output of [`Lineage::restores_text`], and stores the times in this history.
     pub(crate) fn read_restores(&mut self, text: &str) {
         for line in text.lines() {
             let Some(&[node, time]) = parse_line(line).as_deref() else {

@@ -184,7 +184,7 @@ impl ConnectionStateMachine {
     }
 
     /// Decides whether to admit a new connection, based on the peer's earlier connections
-    /// (admission rules 4 to 7). This changes no state, except to mark a probe as started if the
+    /// (admission rules 5 to 7). This changes no state, except to mark a probe as started if the
     /// verdict asks for a probe.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
         self.record.judge(candidate, now)
@@ -313,8 +313,8 @@ impl ConnectionStateMachine {
         take(&mut self.actions)
     }
 
-    /// Forgets the peer's highest epoch, so that the peer can connect after being restored from a
-    /// backup.
+    /// Forgets the last probe of the peer, so that the peer can take over immediately after being
+    /// restored from a backup.
     pub const fn forget(&mut self) {
         self.record.forget();
     }

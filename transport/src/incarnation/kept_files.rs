@@ -1,7 +1,7 @@
 //! The small files in a running node's incarnation directory.
 //!
-//! Every such file is read and written through this module, which remembers its text. The list of the
-//! files that the next start needs therefore follows from what this incarnation has used.
+//! Every such file is read and written through this module, which remembers its text. The files
+//! that this incarnation has used therefore serve as the list of files that the next start needs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +30,7 @@ enum Condition {
     Intact,
     /// The file is missing, shortened or unreadable.
     Lost,
-    /// The file has another text.
+    /// The file has different contents.
     Changed,
 }
 
@@ -70,10 +70,10 @@ impl KeptFiles {
         Ok(())
     }
 
-    /// Writes the files again that are missing, shortened or unreadable.
+    /// Rewrites the files that are missing, truncated or unreadable.
     ///
-    /// Nothing is written if any file has another text. The directory may then have been replaced with an
-    /// older copy, which the next start must be able to detect.
+    /// Nothing is written if any file has different contents. The directory may then have been
+    /// replaced with an older copy, which the next start must be able to detect.
     pub(crate) fn restore(&self) -> Result<(), IncarnationError> {
         let files = lock(&self.files).clone();
         let mut lost = Vec::new();

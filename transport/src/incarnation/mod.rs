@@ -102,8 +102,9 @@ impl Incarnation {
         let mut lineage = read_lineage(&directory.join(LINEAGE_FILE))?.next(epoch, boot);
         lineage.read_restores(&files.read(RESTORES_FILE)?.unwrap_or_default());
 
-        // The epoch comes first. After a crash between the writes, an older release could otherwise
-        // run this epoch with another boot ID than the stored one.
+        // Write the epoch before the lineage. In the opposite order, after a crash between the
+        // writes, an older release could reuse this epoch with a boot ID that differs from the
+        // stored one.
         files.replace(EPOCH_FILE, &format!("{epoch}\n"))?;
         files.replace(LINEAGE_FILE, &lineage.text())?;
         Ok(Self {

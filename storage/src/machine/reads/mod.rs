@@ -1,11 +1,12 @@
-//! Runs the reads of one state on threads other than the runtime's workers, because any may be slow.
+//! Runs the reads of one state on threads other than the runtime's workers, because any read may be
+//! slow.
 //!
 //! The reads wait in a [queue](queue), and a caller holds only the receiver of its result. While the
 //! queue has reads, a task takes the state's lock and starts threads, which take *turns* of about 2 ms.
 //!
-//! Ordinary reads need only one turn on the thread for [short work](crate::short_work), which a state may
-//! always use. Reads that are left after that get extra threads from the node's budget. The states take
-//! turns in that budget too.
+//! Ordinary reads need only one turn on the thread for [short work](crate::short_work), which a
+//! state may always use. Reads that are left after that get extra threads from the node's budget.
+//! All states share that budget, so an extra thread returns its permit after each turn.
 
 mod queue;
 mod starts;
@@ -33,7 +34,8 @@ use crate::lock::lock;
 use crate::runner::Runner;
 use crate::short_work::Wakeups;
 
-/// How long the task starts threads with one read lock, before it lets commands go first.
+/// How long the dispatcher may keep starting threads under one read lock. It then releases the
+/// lock, so that waiting commands can be applied.
 const LOCK_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// The interval at which the reads that are late or abandoned are removed from the queue.
@@ -180,7 +182,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
             }
             self.start(thread, &guard).await;
 
-            // The reads that have waited for the lock share it. Each would otherwise wait for a command.
+            // Run the reads that are already queued under this one read lock. If each read took the
+            // lock again, it would have to wait for another command to be applied.
             let start_more = async {
                 while is_waiting() {
                     let prefers_extra = true;
@@ -201,10 +204,11 @@ impl<S: Send + Sync + 'static> Reads<S> {
         backlog.is_served
     }
 
-    /// Waits for either kind of thread. `prefers_extra` decides if both are available.
+    /// Waits for either kind of thread. If both are available, `prefers_extra` selects one.
     async fn next_thread(&self, prefers_extra: bool) -> Thread {
         let short = async { Thread::Short(acquire(&self.short_turn, 1).await) };
-        // A slow read would delay the short work of other groups until another thread has taken over.
+        // Slow reads prefer an extra thread. On the thread for short work, they would delay other
+        // groups until another thread has taken over.
         if prefers_extra {
             tokio::select! {
                 biased;
@@ -246,7 +250,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
             Thread::Short(permit) => self.run_short_turn(permit, Arc::clone(guard)).await,
             Thread::Extra { starting, budget } => {
                 let reads = Arc::clone(self);
-                // If the application has used up the pool, the thread must not keep commands waiting.
+                // Pass only a weak reference to the read lock. If the application has used up the
+                // blocking pool, a thread that cannot start must not keep commands waiting.
                 let guard = Arc::downgrade(guard);
                 let requested = Instant::now();
                 drop(spawn_blocking(move || {
@@ -308,7 +313,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
             }
             drop(backlog);
 
-            // The lock and the budget are fair, so neither can be taken again while others wait for it.
+            // Release the lock and the permit, and try to take them again. Both are fair, so this
+            // fails if others are waiting, and the thread then ends.
             drop(guard);
             drop(budget);
             let Ok(renewed) = Arc::clone(&self.budget).try_acquire_owned() else {
@@ -352,7 +358,8 @@ impl<S: Send + Sync + 'static> Reads<S> {
         }
     }
 
-    /// Refuses the reads that become late while no thread takes any. Never completes.
+    /// Refuses the queued reads that become late while no thread is serving the queue. Never
+    /// completes.
     #[expect(clippy::infinite_loop, reason = "the dispatcher drops the future")]
     async fn sweep(&self) {
         loop {
@@ -398,7 +405,7 @@ impl<S: Send + Sync + 'static> Dispatcher<S> {
 }
 
 impl<S> Drop for Dispatcher<S> {
-    /// Releases the callers, if the runtime has shut down.
+    /// Drops the queued reads if the runtime has shut down, so that their callers stop waiting.
     fn drop(&mut self) {
         if let Some(reads) = &self.reads {
             let mut backlog = lock(&reads.backlog);

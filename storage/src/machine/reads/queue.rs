@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The latest turn contributes one part in this many to the mean duration of a read.
+/// The latest turn has a weight of `1 / MEAN_PARTS` in the moving average of a read's duration.
 const MEAN_PARTS: u32 = 8;
 
 /// The safety margin before a read's deadline is its timeout divided by this value.
@@ -42,7 +42,7 @@ impl<R> Waiting<R> {
         let timeout = deadline.saturating_duration_since(self.queued_at);
         let margin = timeout / MARGIN_DIVISOR;
         let estimate = DURATION_FACTOR * mean_duration + margin;
-        // A wrong estimate must not refuse a read that has hardly waited.
+        // Cap the estimate, so that a wrong one cannot refuse a read that has hardly waited.
         let reserve = estimate.min(timeout - margin);
         now + reserve > deadline
     }

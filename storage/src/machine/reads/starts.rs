@@ -1,24 +1,27 @@
 //! Decides how quickly extra threads are started for the slow reads of one state.
 //!
-//! Reads that wait, for example for a disk, finish sooner with more threads. Reads that compute do so only
-//! until the CPUs are busy, and further threads then take CPU time from the runtime's workers. A thread that
-//! is slow to start shows that this point has been reached.
+//! Reads that wait, for example for a disk, finish sooner with more threads. Reads that compute
+//! benefit from more threads only until the CPUs are busy, and further threads then take CPU time
+//! from the runtime's workers. A thread that is slow to start shows that this point has been
+//! reached.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The number of threads that may be starting concurrently, for reads that wait.
+/// The number of threads that may be starting concurrently if the reads wait rather than compute.
 pub(super) const STARTING_MAX: u32 = 16;
 
-/// The delay of a start from which the CPUs count as busy, if the reads compute.
+/// If the reads compute, the CPUs count as busy when a thread takes longer than this to start.
 const BUSY_DELAY: Duration = Duration::from_millis(5);
 
-/// The same delay if the reads have been waiting, in case the next ones compute.
+/// Replaces `BUSY_DELAY` if the recent reads have waited rather than computed. A limit is still
+/// needed, because the next reads may compute.
 const BUSY_DELAY_IF_WAITING: Duration = Duration::from_millis(50);
 
-/// The number of runnable threads up to which that delay is not blamed on reads that have been waiting. It
-/// covers the threads that are starting, and other work on the machine.
+/// If the recent reads have waited rather than computed, a slow start causes a pause only if more
+/// threads than this may be runnable. The value allows for the threads that are starting, and for
+/// other work on the machine.
 const RUNNABLE_MAX: u32 = 3 * STARTING_MAX;
 
 /// While the CPUs are busy, the pause after a start is this many times its delay.
@@ -28,7 +31,7 @@ const PAUSE_FACTOR: u32 = 16;
 /// also the longest pause.
 pub(super) const COMPUTING_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The CPU time of a turn from which its reads count as computing.
+/// The reads of a turn count as computing if the turn has used at least this much CPU time.
 const COMPUTING_CPU_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
@@ -73,7 +76,8 @@ impl Starts {
         };
     }
 
-    /// Records the CPU time of a turn that has used up its time, if that is known.
+    /// Records a turn that ran until its time limit. `cpu_time` is the CPU time that it used, if
+    /// known.
     pub(super) fn record_slow_turn(&mut self, cpu_time: Option<Duration>) {
         let are_reads_waiting = cpu_time.is_some_and(|time| time < COMPUTING_CPU_TIME);
         if are_reads_waiting && !self.are_reads_waiting {
