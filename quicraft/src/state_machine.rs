@@ -428,7 +428,8 @@ impl<S: StateMachine> StreamingStateMachine for S {
     }
 
     fn save(checkpoint: LargeValue<S>, output: &mut dyn Write) -> io::Result<()> {
-        // A measurement usually ends with a failed write, and then needs no second copy of the state.
+        // Write before verifying, because verifying needs a second copy of the state. When the size
+        // is only being measured, the write usually fails at the size limit first.
         output.write_all(checkpoint.unverified())?;
         checkpoint.verify().map_err(io::Error::other)?;
         Ok(())

@@ -29,7 +29,8 @@ const RESERVE_BYTES_DIVISOR: u64 = 3;
 /// The reserve of inodes is at most their limit divided by this value.
 const RESERVE_INODES_DIVISOR: u64 = 20;
 
-/// Refused writes resume once the reserve is exceeded by its size divided by this value.
+/// Refused writes resume once the free space exceeds the reserve by the reserve divided by this
+/// value.
 const RESUME_MARGIN_DIVISOR: u64 = 8;
 
 /// A [`Margin::HalfReserve`] is at most the size of the file times this value.
@@ -58,7 +59,8 @@ struct Shared {
 impl Shared {
     /// Measures the space, less what the buffers will need. This function blocks.
     fn space(&self) -> io::Result<DiskSpace> {
-        // The buffers come first, so that data which is written meanwhile is not missed.
+        // Read the buffer sizes before the free space, so that data which is flushed in between is
+        // not missed.
         let buffered: u64 = lock(&self.buffers).iter().map(|bytes| bytes()).sum();
         let space = (self.measure)()?;
         Ok(DiskSpace {
@@ -321,8 +323,9 @@ impl DiskWatch {
 
     /// Returns the margin for the snapshot of a state.
     ///
-    /// The snapshot of a durable state releases no space, so it must not make the disk low. On a disk
-    /// that is low anyway, a backup or a move to another node may be the way out.
+    /// The snapshot of a durable state releases no space, so it must leave the whole reserve free.
+    /// If the disk is already low, the smaller margin applies, because a backup or a move to
+    /// another node may be the remedy.
     pub(crate) fn margin_for(&self, is_durable: bool) -> Margin {
         if is_durable && !self.is_low() {
             Margin::Reserve
@@ -400,7 +403,8 @@ impl DiskWatch {
         margin: Margin,
         bytes: u64,
     ) -> Result<SpaceClaim, u64> {
-        // A file that is completed during the measurement may be missing from the result.
+        // Read the claims before measuring. A file that is completed during the measurement
+        // releases its claim, but may be missing from the measured space.
         let claimed = lock(&self.0.state).claimed;
         self.claim_in(self.measure().await, claimed, bytes, bytes, margin)
     }
@@ -530,7 +534,8 @@ impl SpaceClaim {
             return true;
         }
 
-        // The measurement includes the part of the file that has been written.
+        // Release the old claim, because the new measurement includes the part of the file that has
+        // been written.
         let mut state = lock(&self.disk.0.state);
         state.claimed -= std::mem::take(&mut self.bytes);
         let claimed = state.claimed;

@@ -32,12 +32,13 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// machine applies its entries on a thread of its own until it is fast again.
 pub const APPLY_INLINE_MAX: Duration = Duration::from_millis(10);
 
-/// How long the short work of all groups may occupy one thread before another joins in: 2 ms. Each slow
-/// batch or query that is ahead of a job can delay it by this much.
+/// How long the short jobs of all groups may occupy one thread before another thread is added:
+/// 2 ms. Each slow batch or query that is ahead of a job can delay the job by this much.
 pub(crate) const SHORT_WORK_MAX: Duration = Duration::from_millis(2);
 
-/// The number of threads that a node's slow reads share: 384, which is three quarters of tokio's default
-/// blocking pool. One state may use all of them, and every state can also run one read without them.
+/// The number of threads that a node's slow reads share: 384, which is three quarters of tokio's
+/// default blocking pool. One state may use all of them. Every state can also run one read that
+/// does not count towards this limit.
 pub const READ_THREADS_MAX: usize = 384;
 
 /// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
@@ -66,10 +67,10 @@ pub const UNREAD_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a stage of a copy runs before its [progress](crate::CopyProgress) is reported: 1 s.
 pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
-/// The pause after which a digest that has failed is computed once more: 1 s. A failure can outvote
-/// the replica, which a brief shortage of memory or file descriptors should not do.
+/// The pause before a failed digest is computed once more: 1 s. A failed digest can get the replica
+/// outvoted, which should not happen because of a brief shortage of memory or file descriptors.
 pub const DIGEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The snapshots in progress may cover the total size of the states divided by this value. A larger
-/// snapshot runs alone.
+/// The combined size of the snapshots in progress is limited to the total size of all states
+/// divided by this value. A larger snapshot runs alone.
 pub(crate) const SAVED_STATES_DIVISOR: u64 = 4;

@@ -11,13 +11,16 @@ use std::time::Duration;
 use quicraft_manager::CommandId;
 use tokio::time::Instant;
 
-/// The size in bytes of the responses that are worth an extra log entry to release.
+/// The total size in bytes of retained responses from which an extra log entry is written to
+/// release them.
 const WORTH_RELEASING_BYTES: usize = 64 << 10;
 
-/// The size in bytes of the responses that one command in flight may hold back.
+/// The total size in bytes of later responses that one command in flight may keep from being
+/// released.
 const HELD_BACK_BYTES_MAX: usize = 16 << 20;
 
-/// The time for which the limit may be exceeded, because a burst of large responses does that briefly.
+/// How long `HELD_BACK_BYTES_MAX` may be exceeded. A burst of large responses can exceed it
+/// briefly.
 const HELD_BACK_GRACE: Duration = Duration::from_secs(1);
 
 /// The large responses that the shard may still keep.
@@ -101,7 +104,8 @@ impl Retained {
 
         match in_flight {
             None => {
-                // A lone client's next command releases the last response at no cost.
+                // Do not count the last response. A client that sends one command at a time
+                // releases it with its next command, at no cost.
                 let last_bytes = self
                     .responses
                     .last_key_value()

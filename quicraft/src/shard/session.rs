@@ -32,7 +32,8 @@ pub(crate) struct Session {
     /// The route to the replicas on other nodes, which remembers the leader.
     pub(super) remote: OnceLock<RemoteGroup<Types>>,
     retained: Mutex<Retained>,
-    /// Whether `retained` has any response. Most sessions have only small ones, and never take the lock.
+    /// Whether `retained` has any response. Most sessions have only small responses, which are not
+    /// tracked, so they never lock `retained`.
     has_retained: AtomicBool,
     /// Whether the shard keeps as many responses as a session may have.
     is_full: AtomicBool,
@@ -109,8 +110,9 @@ impl Session {
             });
         }
 
-        // Entries in format 1 have no request IDs. A repeated command ID is not applied either, unless a
-        // repair has lost the original, and such a cluster has no repairs.
+        // Entries in format 1 have no request IDs, so repeat a command ID, which the shard does not
+        // apply again. It would be applied if a repair had lost the original command, but a cluster
+        // that writes format 1 has no repairs.
         let id = retained.latest()?;
         Some(Origin {
             id,
@@ -140,7 +142,8 @@ impl Drop for Session {
         let Some(node) = node.upgrade() else {
             return;
         };
-        // The replica through which the session has proposed may be gone.
+        // Look the group up again, because the replica through which the session has proposed may
+        // be gone.
         let Ok(group) = node.manager().placed::<Types>(client.group()) else {
             return;
         };

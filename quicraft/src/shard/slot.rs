@@ -45,7 +45,7 @@ impl Replica {
             let has_snapshot = has_switched && covered >= *self.published.upgraded_at.borrow();
             has_snapshot || self.machine.snapshot_error().is_some()
         };
-        // A replica that has stopped reports that by itself.
+        // Ignore the error, because a replica that has stopped reports its own failure.
         drop(self.group.raft().wait(None).metrics(is_stored, "").await);
     }
 }
@@ -108,7 +108,8 @@ impl Slot {
         }
     }
 
-    /// Makes a shard that has stopped absent, if `is_allowed`. Returns whether it did.
+    /// Changes the state from `Ended` to `Absent` if `is_allowed` returns `true`. Returns whether
+    /// the state has changed.
     pub(super) fn revive(&self, is_allowed: impl FnOnce() -> bool) -> bool {
         self.local.send_if_modified(|current| {
             let is_revived = matches!(current, Local::Ended(_)) && is_allowed();
@@ -149,7 +150,8 @@ impl Slot {
             true
         });
 
-        // A session is tied to the replica, or to the absence of one.
+        // Discard the session, because it was opened for the previous replica, or for having no
+        // local replica.
         self.discard_session(&self.session());
         self.subscriber.reset();
     }

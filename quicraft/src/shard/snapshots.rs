@@ -39,7 +39,7 @@ struct Urgency {
     delay: Duration,
     /// The node's pause after a measurement, as a multiple of the measurement's duration.
     pause_factor: u32,
-    /// A snapshot must release the stored bytes divided by this value.
+    /// A snapshot is worthwhile if it frees at least the stored bytes divided by this value.
     gain_divisor: u64,
 }
 
@@ -71,7 +71,8 @@ pub(super) struct Schedule<'a> {
     pub(super) machine: &'a ShardMachine,
     pub(super) log: &'a dyn LogSizes,
     pub(super) is_durable: bool,
-    /// The cost in bytes of the commands after which a snapshot is replaced although a copy uses it.
+    /// The total cost in bytes of new commands at which a snapshot is replaced even while it is
+    /// being copied.
     pub(super) held_bytes_max: u64,
     /// The total cost in bytes of the applied commands.
     pub(super) applied_bytes: watch::Receiver<u64>,
@@ -80,8 +81,8 @@ pub(super) struct Schedule<'a> {
 }
 
 impl Schedule<'_> {
-    /// Triggers snapshots until the Raft has stopped. `measuring` and `upgrading` have the permits
-    /// for the whole node.
+    /// Triggers snapshots until the Raft has stopped. All shards of the node share the semaphores
+    /// `measuring` and `upgrading`.
     pub(super) async fn run(&self, measuring: &Semaphore, upgrading: &Semaphore) {
         tokio::select! {
             biased;
@@ -164,7 +165,8 @@ impl Schedule<'_> {
 
             let was_low = disk.is_low();
             let applied = applies.get();
-            // The file of a durable state is being sent, and is deleted afterwards.
+            // A durable state has a snapshot file only while that file is being sent. The file is
+            // deleted afterwards, so it needs no shrinking.
             let is_large = !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN;
             if !was_low && is_large && self.machine.copies().is_active() {
                 continue;
@@ -244,8 +246,8 @@ impl Schedule<'_> {
     }
 }
 
-/// Takes a snapshot of each of `replicas` that has changed since its last one, or has lost that one. Their
-/// Rafts must have stopped.
+/// Takes a snapshot of each of `replicas` that has changed since its last snapshot, or has lost
+/// that snapshot. Their Rafts must have stopped.
 ///
 /// A node is often stopped in order to upgrade it. If the new release applies old commands in
 /// another way, replaying them would undo their acknowledged results on all nodes alike, which no

@@ -67,12 +67,13 @@ impl Supervisor {
             shard: self.slot.name.clone(),
             source,
         };
-        // This aborts the current task, so the files are closed by another one.
+        // `fail` aborts the current task, so spawn another task to close the files.
         self.host.fail(&self.slot, problem.into());
         tokio::spawn(async move { self.machine.close().await });
     }
 
-    /// Makes this node propose through a replica that has moved here, once that has caught up.
+    /// Makes this node propose through its local replica. If the replica is being moved to this
+    /// node, first waits until it has caught up.
     async fn adopt_proposals(&self, me: u64) {
         let is_arriving = |cluster: &MetaState| cluster.is_arriving(&self.slot.name, me);
         if is_arriving(&self.host.meta.state()) {

@@ -22,7 +22,7 @@ use crate::Digest;
 /// The start of format 2. No section can have this length.
 const HAS_HEADER: u64 = u64::MAX;
 
-/// The shard's single values. A header that has data in an unknown field is refused. Times are in
+/// The shard's scalar values. A header that has data in an unknown field is refused. Times are in
 /// microseconds since 1970, and 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -57,7 +57,8 @@ impl Header {
         let stamped_time = match stamp.time {
             Time::Paced(reading) => {
                 let mut pace = self.current_pace().advance(reading);
-                // A restore has lost leases anyway, and relies on higher fencing tokens instead.
+                // After a restore, jump to the leader's time, even if that ends leases early. A
+                // restore has lost leases anyway, and relies on higher fencing tokens instead.
                 if is_restore {
                     pace.time = pace.time.max(reading.time);
                 }
@@ -65,7 +66,8 @@ impl Header {
                 Some(pace.time)
             }
             Time::Plain(time) if self.pace.is_none() => Some(time.get()),
-            // A new leader may not have known yet that the shard has moved on to format 3.
+            // Ignore a plain time once the shard uses format 3. A new leader may have stamped the
+            // entry before it knew of the switch.
             Time::Plain(_) | Time::None => None,
         };
 

@@ -102,8 +102,8 @@ impl ShardClock {
         }
     }
 
-    /// Returns the time for a stamp in format 2, in which the leader alone must keep the time
-    /// running after the clocks of a majority were set back.
+    /// Returns the time for a stamp in format 2. That format has no `Pace`, so the leader itself
+    /// must keep the time advancing if the clocks of a majority are set back.
     fn plain_time(&self, now: SystemTime) -> NonZeroU64 {
         let latest = self.state.latest();
         let elapsed = micros_in(latest.at.elapsed());
@@ -149,7 +149,8 @@ fn convert(reading: ClockReading) -> Reading {
 pub(super) struct ShardStamper(pub(super) Arc<ShardClock>);
 
 impl Stamper<Command> for ShardStamper {
-    /// An extended command proves that its proposer knows of a release, even if this node does not.
+    /// Also returns `true` for an extended command, which proves that its proposer knows of a
+    /// release, even if this node does not.
     fn wants_time(&self, command: &Command) -> bool {
         self.0.is_running() || command.is_extended()
     }

@@ -17,7 +17,8 @@ use super::releases::{Active, commit_marker};
 use super::state::ShardMachine;
 use super::time::{ShardClock, has_time};
 
-/// How often a leader without the cluster's time checks whether a command has started the shard's.
+/// How often a leader that cannot read the cluster's time checks whether a command has started the
+/// shard's time.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after an entry could not be committed.
@@ -42,7 +43,7 @@ impl Timers<'_> {
         }
     }
 
-    /// Waits for whatever keeps the next timer from firing, or else fires it.
+    /// Fires the next timer if possible. Otherwise waits until it may be able to fire.
     async fn step(&mut self) {
         let Some(term) = self.group.leading_term() else {
             // This waits until the replica leads.
@@ -66,12 +67,14 @@ impl Timers<'_> {
         let Some(due) = *self.due.borrow_and_update() else {
             return;
         };
-        // A stamp without a majority cannot prove how long the shard has been stopped, and would
-        // leave its time behind. Only a command is worth that.
+        // If the shard's time is inherited, wait until a majority agrees on the clock. Otherwise
+        // the stamp could not prove how long the shard has been stopped, and the shard's time would
+        // fall behind. That is acceptable for a command, but not for a timer.
         let wait = match self.manager.clock().read() {
             Some(reading) if reading.is_agreed || !self.clock.is_inherited() => {
                 let left = due.saturating_sub(self.clock.at(reading));
-                // This node's monotonic clock counts only from its first stamp.
+                // If the time is inherited, append an entry even before the timer is due, because
+                // this node's monotonic clock advances the shard's time only from its first stamp.
                 if left == 0 || self.clock.is_inherited() {
                     Box::pin(self.fire()).await;
                     return;

@@ -319,7 +319,7 @@ impl TestCluster {
             return Ok(());
         };
         self.block(Some(id));
-        // A node that already has a reason to stop does not stop gracefully.
+        // Set a stop reason first, so that `shutdown` is not graceful and takes no final snapshots.
         let reason = Error::from(Problem::Stopped { node: id });
         drop(node.host().stopped.set(reason));
         let stopped = node.shutdown().await;

@@ -81,8 +81,9 @@ impl Copies {
         self.first_needed(any_hold).is_some()
     }
 
-    /// Returns the size in bytes that the log may reach before a new snapshot is due. That is `usual`,
-    /// or up to `held` while a copy [is active](Self::is_active), so that the copy can resume.
+    /// Returns the size in bytes that the log may reach before a new snapshot is due. That is
+    /// `usual`, or the larger of `usual` and `held` while a copy [is active](Self::is_active), so
+    /// that the copy can resume.
     pub fn log_limit(&self, usual: u64, held: u64) -> u64 {
         if self.is_active() {
             usual.max(held)

@@ -54,7 +54,8 @@ impl StateSize {
             });
             return;
         }
-        // The interval between snapshots is proportional to the state's size, and so is its growth.
+        // The interval between snapshots is proportional to the state's size, so the growth per
+        // interval is too. Expect twice the last growth, but at most a doubling of the state.
         let grown = snapshot.saturating_sub(self.bytes);
         self.growth = snapshot.min(grown.saturating_mul(2));
         self.bytes = snapshot;
@@ -67,7 +68,7 @@ impl StateSize {
         self.refused_incoming = 0;
     }
 
-    /// Records the result of a measurement that has just ended, and that `took` so long.
+    /// Records the result of a measurement that has just ended. `took` is its duration.
     pub(crate) fn set_measured(&mut self, snapshot: u64, took: Duration) {
         let interval = MEASURE_INTERVAL_MIN.max(took.saturating_mul(MEASURE_FACTOR));
         self.measure_at = Some(Instant::now() + interval);

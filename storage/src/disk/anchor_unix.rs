@@ -60,7 +60,8 @@ impl Anchor {
 
     /// Returns what has become of the directory's path.
     pub(crate) fn locate(&self) -> io::Result<Location> {
-        // The longest part of the path that exists decides.
+        // Find the longest prefix of the path that still exists, and check whether it is the
+        // original directory.
         for (missing_levels, (path, original)) in self.ancestors.iter().enumerate() {
             let Some(current) = find(CWD, path)? else {
                 continue;

@@ -80,8 +80,8 @@ impl Journal {
 
         let end = self.end + self.next.len();
         if end >= self.filled {
-            // This is the last chance to notice that another program has shortened the file. If the disk
-            // has failed, the write reports that.
+            // Check whether another program has shortened the file, because this write would hide
+            // that. Ignore errors, because the write also reports a failed disk.
             drop(self.current.check_length());
         }
         if end > self.filled {

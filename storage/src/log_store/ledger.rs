@@ -39,7 +39,7 @@ const IDLE_SEGMENTS: usize = 2;
 /// multiples of the segment size, so smaller segments release it.
 const LOW_SPACE_DIVISOR: u64 = 16;
 
-/// The time after the deletion of a group from which a write releases the group's space. Groups
+/// The delay after a group's deletion before a write starts to release the group's space. Groups
 /// often leave a node one after another, and the remaining entries should be copied only once.
 pub(super) const TRIM_DELAY: Duration = Duration::from_secs(5);
 
@@ -58,7 +58,7 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// The time of the latest deletion of a group, until its space is being released.
+    /// When a group was last deleted. Reset to `None` once its space is being released.
     deleted_at: Option<Instant>,
     /// The groups that have cached entries that can be evicted. The key is the sequence number of
     /// the append that added the group's oldest cached entry.
@@ -117,7 +117,8 @@ impl Ledger {
     }
 
     fn segment_bytes(&self) -> u64 {
-        // Smaller segments would use up the last inodes.
+        // Shrink the segments only if the disk lacks bytes. If it lacks inodes, more files would
+        // make that worse.
         if self.watch.lacks_bytes() {
             (self.options.segment_bytes / LOW_SPACE_DIVISOR).max(SEGMENT_BYTES_MIN)
         } else {
@@ -163,7 +164,8 @@ impl Ledger {
         debug_assert_eq!(places.len(), 0, "every written record is in the index");
         self.evict();
 
-        // No write may follow a purge, for example if writes are refused for lack of space.
+        // Check for compaction after a purge or a deletion, because it might be the last write, for
+        // example if writes are refused for lack of space.
         let has_freed = batch()
             .flat_map(|queued| &queued.records)
             .any(|record| matches!(record.kind, Kind::Purge | Kind::Delete));
@@ -235,7 +237,8 @@ impl Ledger {
     fn evict(&mut self) {
         let held = &self.shared.held;
         let cache_bytes = self.options.cache_bytes;
-        // The index cannot be evicted, and a long log must not leave replication without a cache.
+        // The index counts towards the limit and cannot be evicted. Count it for at most half of
+        // the limit, so that a long log does not leave replication without a cache.
         let limit = cache_bytes - self.index_bytes.min(cache_bytes / 2);
         while held.load(Ordering::Relaxed) > limit
             && let Some((_, group)) = self.evictable.pop_first()
@@ -288,7 +291,8 @@ impl Ledger {
         let Some(number) = self.usage.to_carry(self.current(), self.segment_bytes()) else {
             return;
         };
-        // Reading a shortened segment would fail the store, while the node can still take a backup.
+        // Do not compact a shortened segment, because reading it would fail the store. As long as
+        // the store runs, the node can still take a backup.
         let was_shortened = lock(&self.shared.segments)
             .get(&number)
             .is_some_and(|segment| segment.was_shortened());

@@ -103,16 +103,17 @@ impl Presence {
                 self.watch.restart_checks().run();
             }
         }
-        // The owner of a store that has merely been dropped may already be deleting its directory.
+        // Restore segments only after an explicit `close`. If the store was merely dropped, its
+        // owner may already be deleting the directory.
         if self.shared.is_closing.load(Ordering::Acquire) && self.may_restore() {
             self.restore_segments();
         }
         Ok(())
     }
 
-    /// Acts if both this check and the previous one find a loss. One check is not enough, because it takes
-    /// several steps, between which a directory may be renamed or mounted again. Deleted segments are then
-    /// written again, and any other loss is an error.
+    /// Checks the files, and acts if both this check and the previous one find a loss. Deleted
+    /// segments are then written again, and any other loss is an error. One check is not enough,
+    /// because it takes several steps, between which a directory may be renamed or mounted again.
     pub(super) fn check(&mut self) -> Result<(), LogStoreError> {
         // An I/O error does not prove a loss. If the disk has failed, the next write fails too.
         let Ok((location, path)) = self.inspect() else {
@@ -141,7 +142,8 @@ impl Presence {
         Ok(())
     }
 
-    /// Returns where the files are, and the path that this concerns.
+    /// Returns the status of the files, with the path of the first lost segment, or else of the
+    /// directory.
     fn inspect(&self) -> io::Result<(Location, PathBuf)> {
         match self.lost_segments()?.first() {
             Some(segment) => Ok((Location::Lost, segment.path.clone())),
@@ -155,7 +157,8 @@ impl Presence {
         let segments = lock(&self.shared.segments).clone();
         for (number, segment) in segments {
             let is_held = self.anchor.holds(&name(number), &**segment.file())?;
-            // The writer forgets a segment before it deletes the file.
+            // Skip a segment that the writer has deleted in the meantime. The writer removes a
+            // segment from the map before it deletes the file.
             if !is_held && lock(&self.shared.segments).contains_key(&number) {
                 lost.push(segment);
             }
@@ -171,7 +174,8 @@ impl Presence {
         }
     }
 
-    /// Returns whether the directory is no longer in its place, or another file has taken that of a segment.
+    /// Returns whether the directory is no longer at its path, or another file has replaced a
+    /// segment.
     fn is_replaced(&self) -> io::Result<bool> {
         if self.anchor.locate()? != Location::Unchanged {
             return Ok(true);
@@ -207,7 +211,8 @@ impl Presence {
     }
 
     fn restore(&self, segment: &Segment) -> io::Result<()> {
-        // An attempt that fills the disk would make the writer fail.
+        // Check the free space first, because a copy that fills the disk would make the writer
+        // fail.
         let bytes = segment.file().size()?;
         if self.watch.level().is_some_and(|level| level.free < bytes) {
             return Err(io::ErrorKind::StorageFull.into());

@@ -148,8 +148,9 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         end: u64,
     ) -> io::Result<Vec<EntryOf<C>>> {
         let mut entries = self.read(start..end, READ_BYTES).await?;
-        // After a follower's log has gone back, openraft can ask for entries that it has purged. It
-        // tolerates an empty result, but would send later entries as if they began at `start`.
+        // After a follower's log has reverted, openraft can ask for entries that it has purged.
+        // Return nothing in that case. openraft tolerates an empty result, but would send later
+        // entries as if they began at `start`.
         if entries.first().is_some_and(|first| first.index() != start) {
             entries.clear();
         }

@@ -25,7 +25,8 @@ pub(super) struct Segment {
     file: RwLock<Arc<dyn DiskFile>>,
     /// The length in bytes that the file is known to have had.
     length: AtomicU64,
-    /// Whether the file has ever been found shorter than that. A later write hides this, by leaving a hole.
+    /// Whether the file has ever been found shorter than `length`. This is stored because a later
+    /// write extends the file again, and leaves a hole.
     was_shortened: AtomicBool,
 }
 
@@ -66,8 +67,8 @@ impl Segment {
         self.file.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Copies the open file, which has been deleted, to a new file with its name, and continues with that
-    /// one. Reads and writes of the segment wait meanwhile.
+    /// Copies the deleted but still open file to a new file with the same name, and switches to the
+    /// copy. Reads and writes of the segment wait meanwhile.
     pub(super) fn restore(&self, disk: &dyn Disk) -> io::Result<()> {
         let mut file = self.file.write().unwrap_or_else(PoisonError::into_inner);
         let name = name(self.header.number);

@@ -103,7 +103,8 @@ struct Scheduled {
 impl Drop for Scheduled {
     fn drop(&mut self) {
         if let Some(wakeup) = self.wakeup.upgrade() {
-            // Reading the flag makes the records of the callers that found it set visible here.
+            // Use `swap` rather than `store`. Its acquiring read makes visible the records of the
+            // callers that found the flag already set.
             wakeup.is_scheduled(self.when).swap(false, Ordering::AcqRel);
             wakeup.send(self.runtime.take());
         }

@@ -52,7 +52,8 @@ impl Watermark {
                 "the watermark is damaged, so this start cannot detect a lost end of the log",
             );
         }
-        // The file is created after the first segment, so it still shows that there was a log.
+        // The file is created after the first segment, so even a damaged file proves that there was
+        // a log.
         Ok(Some(position.unwrap_or(Position::START)))
     }
 

@@ -180,7 +180,7 @@ impl Writer {
             None
         };
         self.completions.complete(callbacks, runtime);
-        // This comes after the notifications, so that it does not delay them.
+        // Raise the watermark after notifying the callers, so that it does not delay them.
         self.ledger.raise_watermark()
     }
 }

@@ -16,7 +16,7 @@ use crate::lock::lock;
 use crate::snapshot::{OnUnreadable, lacks_room};
 use crate::{CopyStage, SimulatedWork, SnapshotData, StorageError};
 
-/// A writer that discards a limited number of bytes.
+/// A writer that discards its input, and fails once a size limit is exceeded.
 struct Room {
     /// The number of bytes that are still accepted, or `None` once the limit has been exceeded.
     left: Option<u64>,
@@ -108,7 +108,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.snapshots.copies().size().is_refused = is_refused;
         let built = built.map_err(StorageError::io("write", path));
         if is_refused {
-            // The log does not grow because of this, and the disk watch reports the missing space.
+            // Do not report a refused copy as a snapshot error. It does not make the log grow, and
+            // the disk watch reports the missing space.
             return built;
         }
         self.report(built)
@@ -122,7 +123,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             return written;
         }
 
-        // The snapshot may be much smaller or larger than the files.
+        // Measure the real size and try again, because the snapshot may be much smaller or larger
+        // than the state's files.
         let began = Instant::now();
         let bytes = self.measure(u64::MAX).await?;
         copies.size().set_measured(bytes, began.elapsed());
@@ -152,7 +154,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let snapshots = &self.0.snapshots;
         let expected = snapshots.copies().size().of_snapshot();
         let meter = snapshots.meter(CopyStage::Saving, expected);
-        // The snapshot of a durable state releases no space, so it is refused in advance.
+        // The snapshot of a durable state releases no space, so it is refused in advance if its
+        // expected size does not fit.
         let mut draft = match self.0.durability {
             Some(_) => snapshots.draft(expected).await?,
             None => snapshots.growing_draft(expected).await?,

@@ -27,8 +27,8 @@ use crate::log_store::{GroupLog, LogProgress};
 use crate::snapshot::{Contents, StorageId};
 use crate::{SnapshotData, Snapshots, StorageError};
 
-/// The size of the files is updated after a commit, unless less time has passed than the last update
-/// took times this value.
+/// A commit updates the recorded size of the files. The pause between two such updates is at least
+/// the duration of the last update times this value.
 const SIZE_PAUSE_FACTOR: u32 = 100;
 
 /// The parts of a machine that only a durable state needs.
@@ -82,7 +82,8 @@ impl Mismatch {
 /// `is_installed`, and openraft's `SnapshotMeta`.
 struct Stored<C: RaftTypeConfig> {
     storage: StorageId,
-    /// Whether the state is exactly a snapshot. Only then may it be ahead of the log.
+    /// Whether the state was loaded from a snapshot and has applied nothing since. Only then may it
+    /// be ahead of the log.
     is_installed: bool,
     position: SnapshotMetaOf<C>,
 }
@@ -295,7 +296,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let position = encode::<C>(&applied.position)?;
         state.commit(&[&storage[..], &flag, &position].concat())?;
 
-        // A few short commands can make the files too large for a copy, long before the next sync.
+        // Update the size here too, because a few short commands can make the files too large for a
+        // copy long before the next sync.
         let began = Instant::now();
         let Some(durability) = &self.0.durability else {
             return Ok(());
@@ -368,7 +370,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             copies.ended().await;
             if let Some(machine) = shared.upgrade().map(Self) {
                 let _turn = machine.0.snapshot_turn.lock().await;
-                // The next sync tries again.
+                // If the deletion fails, the next sync tries again.
                 drop(machine.replace_file_with_sync().await);
             }
         };
@@ -393,7 +395,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let next_index = wanted.index + 1;
         let write = async move {
             let (sender, written) = oneshot::channel();
-            // A transfer that is cancelled must not waste the work, because it will be retried.
+            // Write the file in a separate task, so that a cancelled transfer does not waste the
+            // work. The transfer will be retried.
             drop(tokio::spawn(async move {
                 let turn = Arc::clone(&machine.0.rebuild_turn).lock_owned().await;
                 machine.copies().hold(Holder::Writer, next_index);

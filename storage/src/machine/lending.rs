@@ -21,7 +21,8 @@ const GRACE_MAX: Duration = Duration::from_millis(32);
 
 /// A read guard that a task offers to a caller.
 struct Loan<S> {
-    /// The guard, which can be upgraded for as long as the lender holds it.
+    /// A weak reference to the guard. `Weak::upgrade` succeeds for as long as the lender holds the
+    /// guard.
     guard: Weak<OwnedRwLockReadGuard<S>>,
     /// Closing this channel ends the loan.
     _in_use: oneshot::Sender<()>,

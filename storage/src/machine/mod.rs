@@ -47,7 +47,8 @@ pub struct Machine<C: RaftTypeConfig, S>(Arc<Shared<C, S>>);
 struct Shared<C: RaftTypeConfig, S> {
     group: GroupId,
     applied: Arc<RwLock<Applied<C, S>>>,
-    /// The reads that run on other threads. Most states of a node with many groups have none.
+    /// The reads that run on other threads. Created on first use, because most groups never have
+    /// such reads.
     reads: OnceLock<Arc<Reads<Applied<C, S>>>>,
     /// The runtime on which the state machine was opened.
     runtime: Handle,
@@ -235,7 +236,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.0.snapshots.clone()
     }
 
-    /// Returns the handle that tells how much of the log is worth keeping.
+    /// Returns the handle to this state's copies, which determine how much of the log is worth
+    /// keeping.
     pub fn copies(&self) -> Copies {
         self.0.snapshots.copies().clone()
     }
@@ -273,7 +275,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     }
 
     fn fail(&self, error: StorageError) -> StorageError {
-        // An earlier failure is the cause of this one.
+        // Keep the first failure, because later ones result from it.
         drop(self.0.failure.set(error.clone()));
         error
     }
@@ -335,7 +337,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         *lock(&self.0.snapshot_bytes) = Some(length);
         self.0.snapshots.copies().size().set_loaded(length);
 
-        // The state machine may have ignored or replaced an error, or stopped reading early.
+        // Read to the end to detect a damaged file, because the state machine may have ignored or
+        // replaced a read error, or stopped reading early.
         io::copy(&mut input, &mut io::sink())?;
         restored
     }
@@ -380,8 +383,9 @@ where
     }
 
     async fn lock_and_apply(&self, batch: Vec<io::Result<EntryResponder<C>>>) -> io::Result<()> {
-        // openraft applies an entry as soon as a majority has it. A durable state that got ahead of
-        // this node's log in that way would have to be rebuilt after a crash.
+        // For a durable state, wait until the entries are in this node's log on disk. openraft
+        // applies an entry as soon as a majority has it, and a durable state that got ahead of the
+        // local log would have to be rebuilt after a crash.
         let last_index = batch.iter().rev().find_map(|entry| match entry {
             Ok((entry, _)) => Some(entry.log_id.index),
             Err(_) => None,
@@ -404,7 +408,8 @@ where
             return runner.run_unsynced(apply).await;
         }
 
-        // Respond only after the batch, because waking a task is cheaper on a worker.
+        // Collect the responses and send them after the batch, because waking a task is cheaper
+        // from a runtime worker thread.
         let apply = move |_: &Wakeups| {
             let mut responses = Vec::new();
             let result = this.apply_batch(&mut applied, batch, |responder, response| {
@@ -504,14 +509,16 @@ where
         meta: &SnapshotMetaOf<C>,
         snapshot: SnapshotData,
     ) -> io::Result<()> {
-        // The large futures are boxed, because openraft keeps room for this one in every group.
+        // The large futures are boxed, because openraft reserves memory for this method's future in
+        // every group.
         let metadata = encode::<C>(meta)?;
         let draft = Box::pin(snapshot.into_draft(&self.0.snapshots)).await?;
 
         let is_durable = self.0.durability.is_some();
         let installed = self.restore(meta.clone(), move |load| {
             if is_durable {
-                // Loading destroys the old state, so a crash in the middle must find the file.
+                // Loading destroys the old state, so commit the file first. A restart can then load
+                // it again after a crash.
                 let contents = draft.commit(&metadata)?;
                 load(&contents)
             } else {
@@ -547,7 +554,8 @@ where
             Ok(None) => self.0.snapshots.missing(),
             Err(error) => error,
         };
-        // openraft would stop the group after an error, although the state in memory is intact.
+        // Return an unreadable snapshot instead of the error. openraft would stop the group after
+        // an error, although the state in memory is intact.
         let meta = self.0.applied.read().await.position.clone();
         let snapshot = SnapshotData::unreadable(&error, &self.on_unreadable());
         Ok(Some(Snapshot { meta, snapshot }))

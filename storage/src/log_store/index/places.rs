@@ -80,7 +80,8 @@ impl Places {
         let start = self.before(indexes.start);
         let end = self.before(indexes.end).max(start);
         let length = self.places.len();
-        // A log can have millions of entries, and callers ask for either few or most of them.
+        // Sum the range or its complement, whichever is shorter. A log can have millions of
+        // entries, and callers ask for either few or most of them.
         if end - start <= length / 2 {
             self.sum(start..end)
         } else {

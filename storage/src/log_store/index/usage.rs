@@ -84,8 +84,8 @@ impl Usage {
             .sum()
     }
 
-    /// Tolerates little obsolete data in the segments before `current`. Later segments keep the
-    /// usual tolerance, so each call copies an entry at most once.
+    /// Lowers the amount of obsolete data that is tolerated in the segments before `current`. Later
+    /// segments keep the usual tolerance, so each call causes an entry to be copied at most once.
     pub(crate) const fn trim(&mut self, current: u32) {
         self.trim_before = current;
     }
