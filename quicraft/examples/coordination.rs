@@ -71,7 +71,7 @@ impl StateMachine for Locks {
             Command::Lock { lease, name } => {
                 let lease = self.leases.get_mut(&lease).ok_or(Refusal::Expired)?;
                 if let Some(&held) = self.tokens.get(&name) {
-                    // A client retries if it has missed the response, and must not wait for itself.
+                    // Grant the lock again to its holder, which retries if it missed the response.
                     if lease.locks.contains(&name) {
                         return Ok(held);
                     }

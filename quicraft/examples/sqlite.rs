@@ -38,7 +38,8 @@ use serde::{Deserialize, Serialize};
 const STATEMENTS_MAX: usize = 1_000;
 /// The largest row or value, in bytes.
 const ROW_BYTES_MAX: i32 = 16 << 20;
-/// The largest result of one script, in bytes. Each value counts as [`VALUE_BYTES`] more than it has.
+/// The largest result of one script, in bytes. Each value counts as its length plus
+/// [`VALUE_BYTES`].
 const RESULT_BYTES_MAX: usize = 1 << 20;
 const VALUE_BYTES: usize = 16;
 /// The most steps of SQLite's virtual machine in one script, which take a few seconds. Unlike a
@@ -156,14 +157,15 @@ fn refusal(reason: impl Into<String>) -> rusqlite::Error {
     rusqlite::Error::SqliteFailure(error, Some(reason.into()))
 }
 
-/// Returns the reason for an error that every replica gets, or else the error itself.
+/// Returns the error's text if every replica gets the same error. Otherwise returns `Err`, because
+/// the failure may be local to this node.
 fn explain(error: rusqlite::Error) -> Result<String> {
     use ErrorCode::{AuthorizationForStatementDenied, ConstraintViolation, DatabaseLocked};
     use ErrorCode::{OperationInterrupted, ParameterOutOfRange, TooBig, TypeMismatch, Unknown};
 
     let failure = match &error {
         rusqlite::Error::SqliteFailure(failure, _) => failure,
-        // The complete error would repeat the script.
+        // Return only the message, because the complete error would repeat the script.
         rusqlite::Error::SqlInputError { msg, .. } => return Ok(msg.clone()),
         _ => return Ok(error.to_string()),
     };
@@ -287,7 +289,7 @@ fn uses_clock(name: &str, arguments: &[ValueRef<'_>]) -> bool {
 
 /// Refuses a table with a deferred foreign key, a default that fails or a random column name.
 fn check_table(sql: &Connection, table: &str) -> Result<()> {
-    // A violation would fail the commit of the whole batch.
+    // Refuse deferred foreign keys, because a violation would fail the commit of the whole batch.
     let deferred = "SELECT 1 FROM sqlite_master
         WHERE name = ? AND sql LIKE '%REFERENCES%DEFERRABLE%INITIALLY%DEFERRED%'";
     if sql.prepare(deferred)?.exists([table])? {
@@ -364,7 +366,8 @@ fn run(sql: &Connection, (text, values): &Script, progress: &Mutex<Progress>) ->
     if text.contains('\0') {
         return Err(refusal("the script contains a NUL character"));
     }
-    // SQLite does not ask the authorizer before it copies a whole table.
+    // Search the text for the reserved name, because SQLite does not call the authorizer before it
+    // copies a whole table.
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     if words.any(|word| word.eq_ignore_ascii_case("_bookmarks")) {
         return Err(refusal("the name _bookmarks is reserved"));
@@ -452,7 +455,7 @@ fn reserve(room: &mut usize, bytes: usize) -> Result<()> {
 
 /// Writes the schema and the rows of all tables. The files themselves differ between replicas.
 fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
-    // The queries below would not notice a damaged index.
+    // Check for damaged pages first, because the queries below would not notice a damaged index.
     let mut damaged = sql.prepare("SELECT name FROM dbstat WHERE pagetype = 'corrupted'")?;
     if let Some(row) = damaged.raw_query().next()? {
         let name: String = row.get(0)?;
@@ -515,7 +518,8 @@ fn move_wal(sql: &Connection) -> Result<u64> {
     Ok(32 + u64::from(frames) * u64::from(24 + page_bytes))
 }
 
-/// Replaces the contents of a file, and syncs every 16 MiB, because one large sync would delay the log.
+/// Replaces the contents of a file, and syncs every 16 MiB, because one large sync would delay the
+/// Raft log.
 fn write_file(path: &Path, mut input: impl Read) -> io::Result<()> {
     let mut file = io::BufWriter::with_capacity(1 << 20, File::create(path)?);
     while io::copy(&mut input.by_ref().take(16 << 20), &mut file)? > 0 {
@@ -590,7 +594,8 @@ impl Database {
     fn begin(&self, sql: &Connection) -> Local<()> {
         if sql.is_autocommit() {
             sql.execute_batch("BEGIN")?;
-            // Some failures, such as that of `INSERT OR ROLLBACK`, also undo the earlier scripts.
+            // Run the batch's earlier scripts again, because some failures, such as that of
+            // `INSERT OR ROLLBACK`, roll back the whole transaction.
             for (script, time) in &self.batch {
                 self.execute(sql, script, Some(*time))??;
             }
@@ -614,14 +619,16 @@ impl Database {
             let progress = std::mem::take(&mut *lock(&self.progress));
             sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, i32::MAX)?;
 
-            // Anything that followed the largest row ID may have depended on a random one.
+            // Refuse a script that has used the largest row ID. SQLite then chooses row IDs at
+            // random, so the rest of the script may have depended on a random ID.
             if progress.has_last_id {
                 results = Err(refusal("the largest row ID is reserved"));
             }
             let error = match results {
                 Err(error) => error,
                 Ok(results) => {
-                    // The pragma ignores violations of the deferred keys of an older database.
+                    // The pragma makes SQLite forget violations of deferred foreign keys, which an
+                    // older database may still declare.
                     sql.execute_batch("RELEASE script; PRAGMA defer_foreign_keys = OFF")?;
                     return Ok(Ok(results));
                 }
@@ -717,7 +724,8 @@ impl StreamingStateMachine for Database {
         Ok(outcome)
     }
 
-    /// Accepts deletes of one ID or of at most 250 rows. The text alone does not show their triggers.
+    /// Accepts deletes of one ID or of at most 250 rows. Their triggers are not considered, because
+    /// the script's text does not show them.
     fn frees_space((text, _): &Script) -> bool {
         let text = text.to_lowercase().replace('=', " = ").replace(')', " ");
         text.split(';').all(is_small_delete)
@@ -732,7 +740,8 @@ impl StreamingStateMachine for Database {
 
     fn checkpoint(&self) -> io::Result<Checkpoint> {
         // If all frames have moved to the database file, the reader keeps that file unchanged.
-        // Otherwise it preserves the frames, which cover every page that may still change.
+        // Otherwise the reader keeps the frames in the write-ahead log, and they cover every page
+        // of the database file that may still change.
         let sql = self.sql();
         let wal_bytes = move_wal(&sql).map_err(io::Error::other)?;
         Ok(Checkpoint {

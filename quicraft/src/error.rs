@@ -92,7 +92,7 @@ impl Error {
         }
     }
 
-    /// Returns the error of the lower level, such as a [`RequestError`], if it has the type `E`.
+    /// Returns the underlying error, such as a [`RequestError`], if it has the type `E`.
     pub fn downcast_ref<E: StdError + 'static>(&self) -> Option<&E> {
         self.inner.downcast_ref()
     }

@@ -115,8 +115,8 @@ pub use {
 };
 
 /// A filter for `tracing-subscriber` that keeps Quicraft's and the application's own events at the
-/// level `info`. It drops the events of openraft and quinn, which report every retry and every step of
-/// an election. Quicraft itself logs the problems that last.
+/// level `info`. It drops the events of openraft and quinn, which report every retry and every step
+/// of an election. Quicraft itself logs persistent problems.
 ///
 /// The text suits both `Targets` and `EnvFilter`, and further directives can be appended to it.
 ///

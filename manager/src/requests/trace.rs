@@ -1,8 +1,8 @@
 //! Records where one request spends its time. This module is public only for the `quicraft` crate, which
 //! reports the result.
 //!
-//! A [`Trace`] is found through the caller's task, and is then carried by the queued request, because the
-//! node's own tasks move that request from stage to stage.
+//! A [`Trace`] starts in a task-local variable of the caller. The queued request then carries the
+//! trace, because the node's own tasks move that request from stage to stage.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ tokio::task_local! {
     static CURRENT: Trace;
 }
 
-/// The thing for which a request waits.
+/// A stage in which a request can spend time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "only Quicraft's crates use it")]
 pub enum Stage {
@@ -121,7 +121,7 @@ impl Trace {
         timeline.enter(stage, now);
     }
 
-    /// Charges the latest attempt to the link, because it has ended without any response.
+    /// Counts the time of the latest attempt as link time, because the attempt got no response.
     pub(crate) fn record_unanswered(&self) {
         lock(&self.0).stage = Stage::Link;
     }
@@ -146,8 +146,8 @@ impl Timeline {
 
     /// Returns the stage that took the longest, and the time that it took.
     ///
-    /// A response does not say how long it was on the way. That time is therefore estimated from the
-    /// current state of the link to the leader.
+    /// A response does not report how long it was in transit. That time is therefore estimated from
+    /// the current state of the link to the leader.
     pub fn longest_stage(mut self, transport: &TransportHandle) -> (Stage, Duration) {
         if let Some(leader) = self.leader
             && let Ok(leader) = NodeId::new(leader)
@@ -170,7 +170,8 @@ impl Timeline {
         self.stage = stage;
     }
 
-    /// Moves up to `time` to the link, from the stage in which the request was sent.
+    /// Counts up to `time` as link time, and subtracts it from the stage that the request entered
+    /// when it was sent.
     fn charge_to_link(&mut self, time: Duration) {
         // Only a query for another node is sent without waiting for a commit.
         let sent_in = if self.spent[Stage::Commit as usize].is_zero() {

@@ -291,7 +291,8 @@ fn unwrap_storage_error(error: Error) -> FactoryError {
     }
 }
 
-/// Closes `storage`, and returns `result` unless only the closing has failed.
+/// Closes `storage`, and returns `result`. If `result` is `Ok` but closing fails, returns that
+/// error instead.
 async fn close<T>(storage: &Storage, result: Result<T, impl Into<Error>>) -> Result<T, Error> {
     let result = result.map_err(Into::into);
     let closed = storage.close().await;
@@ -315,7 +316,7 @@ impl Output {
 
         let mut options = File::options();
         options.write(true).create_new(true);
-        // The file holds all of the application's data.
+        // Only the owner may access the file, because it holds all of the application's data.
         #[cfg(unix)]
         options.mode(0o600);
         let file = options

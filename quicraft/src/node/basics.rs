@@ -57,8 +57,8 @@ impl Node {
     /// nodes, spends up to 10 s on snapshots of the states in memory that have changed and on
     /// syncing the durable states, and then releases its data directory and its port.
     ///
-    /// The state machines are not interrupted, so the shutdown waits for a command or a query that is
-    /// running. Proposals that are in flight end with it.
+    /// The state machines are not interrupted, so the shutdown waits for a command or a query that
+    /// is running. The shutdown ends the proposals that are in flight.
     ///
     /// # Errors
     ///

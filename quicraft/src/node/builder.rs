@@ -17,9 +17,9 @@ use super::directory::DataDirectory;
 use crate::shard::{Constructor, Declaration, Responder, Settings};
 use crate::{DurableStateMachine, Queryable, StreamingStateMachine};
 
-/// Each process opens one session with each shard that it writes to. A shard remembers 256 of them.
-/// The window is far above the limit on requests in flight, so that one slow request does not hold
-/// up the others.
+/// Each process opens one session with each shard that it writes to. A shard remembers 256
+/// sessions. A session's window of 65,536 commands is far above the limit on requests in flight, so
+/// that one slow request does not hold up the others.
 const SESSIONS: SessionLimits = SessionLimits::new(256, 1 << 16);
 
 /// Three nodes compare 16 shards in three minutes, and 1,000 shards in three hours.
@@ -146,7 +146,7 @@ impl NodeBuilder {
     /// after a restart. Each replica is [opened](DurableStateMachine::open) with `settings`.
     ///
     /// Existing shards can become durable one node at a time, if their snapshots stay the same. To
-    /// take a node back, [rebuild](crate::Node::rebuild_replica) its replicas.
+    /// undo that change on a node, [rebuild](crate::Node::rebuild_replica) its replicas.
     pub fn durable_shards<S: DurableStateMachine>(
         mut self,
         name: &str,
@@ -239,8 +239,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Changes the manager's settings, such as the reserve of free disk space. Unlike the manager
-    /// alone, a node uses adaptive timing, switches releases and balances leaders by itself, and
+    /// Changes the manager's settings, such as the reserve of free disk space. Unlike a standalone
+    /// manager, a node uses adaptive timing, switches releases and balances leaders by itself, and
     /// compares the replicas of one shard every 30 s.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);

@@ -74,7 +74,8 @@ impl DataDirectory {
         disk: &DiskWatch,
         transport: TransportHandle,
     ) -> Result<RestartCheck, Error> {
-        // The transport restores only the files that it has read or written.
+        // Read the owner file through the transport, because the transport restores only the files
+        // that it has read or written.
         transport.kept(OWNER)?;
         let directory = self.incarnation();
         Ok(disk

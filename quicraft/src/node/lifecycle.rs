@@ -1,4 +1,4 @@
-//! Owns the running parts of a node, and stops them in order.
+//! Owns the running parts of a node, and stops them in the right order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,13 +74,13 @@ impl Lifecycle {
             let Some(error) = stop.run_until_cancelled(fatal).await else {
                 return;
             };
-            // A shutdown itself makes `fatal` return.
+            // Ignore the error during a shutdown, because the shutdown itself makes `fatal` return.
             if stop.is_cancelled() {
                 return;
             }
 
             host.report(&error);
-            // A node that an operator has removed has no fault.
+            // Do not record a fault if the node stops because an operator has removed it.
             if error.kind() != ErrorKind::Stopped {
                 transport.set_fault(&format!("{error:#}"));
             }
@@ -111,7 +111,7 @@ impl Parts {
     async fn stop(self) -> Result<(), Error> {
         let node = self.manager.transport().node_id().get();
         let stopped = Error::from(Problem::Stopped { node });
-        // A fatal error may already be the reason.
+        // The shutdown is graceful unless a fatal error has already been stored as its reason.
         let is_graceful = self.host.stopped.set(stopped.clone()).is_ok();
         let in_memory = self.host.families.running(Kind::InMemory);
         let durable = self.host.families.running(Kind::Durable);
@@ -132,12 +132,13 @@ impl Parts {
         let to_snapshot = if is_graceful { in_memory } else { Vec::new() };
         let snapshots = take_final_snapshots(to_snapshot);
         let files = join_all(durable.iter().map(|replica| replica.machine.close()));
-        // The remaining shards replay their logs at the next start.
+        // Shards that do not finish in time replay their logs at the next start.
         let limit = self.manager.config().shutdown_timeout;
         drop(timeout(limit, join(snapshots, files)).await);
         drop(durable);
 
-        // The probes respond until here. The socket must be gone before the directory is unlocked.
+        // Close the tools only now, so that the probes respond during the steps above. Their Unix
+        // socket must be gone before the data directory is unlocked.
         #[cfg(feature = "admin")]
         drop(self.tools);
         let closed = self.host.storage.close().await;

@@ -153,7 +153,8 @@ impl Node {
         &self.0.host
     }
 
-    /// Returns the watch of this node's disk. This method is for Quicraft's own tests and is not a stable API.
+    /// Returns the monitor of this node's disk. This method is for Quicraft's own tests and is not
+    /// a stable API.
     #[doc(hidden)]
     pub fn disk(&self) -> &quicraft_storage::DiskWatch {
         self.host().storage.log().disk()

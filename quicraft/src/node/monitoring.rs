@@ -26,8 +26,9 @@ impl Node {
     /// Waits until this node or one of its shards has stopped, and returns the reason.
     ///
     /// Do not exit the process when this returns, but wait for [`Node::stopped`] instead. A command
-    /// that makes a state machine panic stops its shard on every node that applies it, while the other
-    /// shards keep running. Once a majority has stopped, the other replicas may never apply it.
+    /// that makes a state machine panic stops its shard on every node that applies it, while the
+    /// other shards keep running. Once a majority of the shard's replicas has stopped, the others
+    /// may never apply the command.
     ///
     /// # Cancel safety
     ///

@@ -58,8 +58,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if the operation is not in progress, if it has gone too far, or if the
-    /// cluster has no majority for 10 s.
+    /// Returns an error if the operation is not in progress, if it is too far along to be undone,
+    /// or if the cluster has no majority for 10 s.
     ///
     /// # Cancel safety
     ///

@@ -14,8 +14,8 @@ impl Node {
     /// member runs this release or a later one. The value is stored and never falls.
     ///
     /// A node that cannot decode a command stops the shard, so propose a new kind of command only
-    /// once this has reached the release that introduced it. Later proposals and reads on this node
-    /// find the state [upgraded](crate::StateMachine::upgrade) to that release.
+    /// once this value has reached the release that introduced it. Later proposals and reads on
+    /// this node find the state [upgraded](crate::StateMachine::upgrade) to that release.
     pub fn active_release(&self) -> u64 {
         self.manager().active_release()
     }
@@ -79,8 +79,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Each shard has its own result. That is an error if the shard has no leader for 10 s, or if
-    /// its turn has not come after ten minutes.
+    /// Each shard has its own result. The result is an error if the shard has no leader for 10 s,
+    /// or if its comparison has not begun after ten minutes.
     ///
     /// # Cancel safety
     ///

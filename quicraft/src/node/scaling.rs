@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// Pauses or resumes the automatic moves of replicas and leaders in the whole cluster. Moves
-    /// that have begun still end, and [`Node::remove_node`] still moves the node's replicas.
+    /// that have begun still finish, and [`Node::remove_node`] still moves the node's replicas.
     ///
     /// # Errors
     ///

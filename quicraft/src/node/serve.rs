@@ -32,12 +32,14 @@ impl Node {
     ///
     /// SIGHUP makes the node load its credential files again, and log the result.
     ///
-    /// From the first poll on, those signals no longer end the process. The first process of a container is
-    /// never ended by them, so there this method also obeys a signal that arrived while the node started.
+    /// From the first poll on, those signals no longer end the process. They never end the first
+    /// process of a container (PID 1), so in that process this method also handles a signal that
+    /// arrived while the node was starting.
     ///
-    /// Under systemd, this method also reports the node's state with `sd_notify`. The start ends once the
-    /// node is [ready](crate::Health::is_ready), or after 2 s if the node has no cluster yet. The watchdog
-    /// is reset for as long as the node is [live](crate::Health::is_live).
+    /// Under systemd, this method also reports the node's state with `sd_notify`. It reports that
+    /// startup is complete once the node is [ready](crate::Health::is_ready), or after 2 s if the
+    /// node has no cluster yet. The watchdog is reset for as long as the node is
+    /// [live](crate::Health::is_live).
     ///
     /// Handlers can return an [`Error`], which becomes a response with a suitable status.
     ///

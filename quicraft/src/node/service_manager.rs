@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 /// The variable in which a service manager names its socket.
 const ADDRESS_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The interval between two reports until the start has ended.
+/// The interval between two reports until startup has been reported as complete.
 const STARTING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval between two reports after that, unless the watchdog needs a shorter one.
@@ -23,8 +23,9 @@ const RUNNING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of reports within the watchdog's timeout.
 const REPORTS_PER_TIMEOUT: u32 = 4;
 
-/// How long the start of a node without a cluster lasts. The operator may only go on to start its peers,
-/// or to add it, once the start has ended. A refusal by running peers arrives sooner, and fails the start.
+/// How long a node without a cluster waits before it reports that startup is complete. The operator
+/// may be waiting for that report before starting the node's peers or adding the node. If running
+/// peers refuse the node, the refusal arrives within this time, and startup fails.
 const FIRST_START: Duration = Duration::from_secs(2);
 
 /// The length of the status line, in characters. systemd ignores a message of more than 4 KiB.
@@ -96,8 +97,8 @@ pub(super) fn report_stopping() {
     }
 }
 
-/// Sends `states` in one message. `sd_notify::notify` would block the application's server and its signals
-/// while the service manager's queue is full.
+/// Sends `states` in one message, without blocking. `sd_notify::notify` would block the
+/// application's server and its signal handling while the service manager's queue is full.
 fn notify(address: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
     if states.is_empty() {
         return Ok(());
@@ -118,7 +119,8 @@ fn socket_address(address: &OsStr) -> io::Result<SocketAddr> {
     SocketAddr::from_pathname(address)
 }
 
-/// Describes `health` in one line. A line break in a peer's text would begin a message of its own.
+/// Describes `health` in one line. Control characters are replaced, because a line break in a
+/// peer's text would begin a separate `sd_notify` message.
 fn status_line(health: &Health) -> String {
     let mut line = if health.is_ready() {
         "ready".to_owned()

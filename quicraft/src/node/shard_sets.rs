@@ -66,7 +66,8 @@ pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Re
     }
 
     let deadline = change_options().deadline;
-    // Do not wait for formation, because no node can finish joining until the shards are gone.
+    // Do not wait for all nodes to join, because an interrupted `add_node` cannot finish until
+    // these shards are retired.
     manager.current_cluster_state(deadline).await?;
     if manager.active_release() < manager.transport().release() {
         return refused(
@@ -87,8 +88,8 @@ pub(super) fn check_all_declared(host: &Host) -> Result<(), Error> {
     }
 }
 
-/// Logs a warning once the cluster has shards that this node does not declare. The name may only be
-/// misspelled.
+/// Logs a warning once the cluster has shards that this node does not declare. The cause may simply
+/// be a misspelled name.
 pub(super) async fn warn_of_undeclared(host: Arc<Host>) {
     let mut changes = host.meta.changes();
     while check_all_declared(&host).is_ok() {

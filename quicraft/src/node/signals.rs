@@ -24,8 +24,9 @@ impl StopSignals {
         })
     }
 
-    /// Listens if this is the first process of a container. The system discards a signal for that process
-    /// unless it has a handler. Any other process simply ends, which is safe while a node starts.
+    /// Listens if this is the first process of a container. The system discards a signal for that
+    /// process unless it has a handler. A signal simply ends any other process, which is safe while
+    /// a node starts.
     pub(super) fn listen_if_first_process() -> Option<Self> {
         if std::process::id() != 1 {
             return None;

@@ -11,8 +11,8 @@ use crate::shard::{Host, Kind, size_of_files};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// Updates the metric until the node stops. A state in memory counts with its latest snapshot, and
-/// any other state with its files in `directory`.
+/// Updates the metric until the node stops. The size of a state in memory is that of its latest
+/// snapshot. The size of any other state is that of its files in `directory`.
 pub(super) async fn report(host: Arc<Host>, directory: PathBuf) {
     let gauge = metrics::gauge!("quicraft_state_bytes");
     while !host.stopped.initialized() {

@@ -52,7 +52,8 @@ struct Typed<S> {
 
 impl<S: StreamingStateMachine> Application for Typed<S> {
     fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response> {
-        // Skipping the command would make this replica differ from those that can decode it.
+        // Fail if the command cannot be decoded. Skipping it would make this replica differ from
+        // those that can decode it.
         let command = decode(command).map_err(|error| {
             let error = error.in_full();
             io::Error::other(format!(

@@ -1,4 +1,5 @@
-//! Notices that another program has deleted, emptied or protected the files of a durable state.
+//! Notices that another program has deleted or emptied the files of a durable state, or made them
+//! unreadable.
 //!
 //! Only the application knows which of its files it needs, and it may delete or empty any of them itself. A
 //! file therefore counts as lost only in ways that a database rarely causes:

@@ -115,7 +115,8 @@ impl Family {
         self.check_last(last.map(|(name, _)| name))
     }
 
-    /// Checks the count, given the last of the groups whose names do not sort after these shards.
+    /// Checks the count against `last`, which is the cluster's last group, in name order, that does
+    /// not sort after this set of shards.
     fn check_last(&self, last: Option<&GroupName>) -> Result<(), Error> {
         let name = self.keys.name();
         let last_number = last
@@ -210,7 +211,8 @@ impl Families {
         self.0.contains_key(name)
     }
 
-    /// Returns the name of the set of each shard that `cluster` has, but this node does not declare.
+    /// For each shard that `cluster` has and this node does not declare, returns the name of its
+    /// set.
     pub(crate) fn undeclared<'a>(
         &'a self,
         cluster: &'a MetaState,

@@ -64,7 +64,8 @@ impl Journal {
 
         let Origin { id, oldest, .. } = origin;
         let session = (id.client, id.opened, id.sequence, oldest);
-        // A replay must only repeat the decision, whichever limit has led to it.
+        // Store a limit that always accepts or always refuses the request ID, so that a replay
+        // repeats the decision, whichever limit originally led to it.
         let bytes_max = if applied.is_some() { u64::MAX } else { 0 };
         let request = origin
             .request
@@ -123,7 +124,8 @@ fn replay_partial(tables: &mut Tables, mut input: &[u8]) -> io::Result<()> {
         }
         tables.header.time = time;
         let origin = origin(session, request);
-        // The stored `bytes_max` alone repeats the decision on a request ID.
+        // No `ids_max` is needed, because the stored `bytes_max` already makes the replay accept or
+        // refuse a request ID as before.
         let ids_max = None;
         tables.respond(origin, ids_max, index, || applied.ok_or_else(invalid))?;
     }

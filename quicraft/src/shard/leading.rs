@@ -100,7 +100,8 @@ impl Client {
             if let Some(term) = replica.group.leadership_change(None).await {
                 let active = self.active_release();
                 let deadline = Instant::now() + TIMEOUT;
-                // If another leader has committed the marker, its own token may be lower.
+                // Use the token only if this node committed the marker in this term. If another
+                // leader committed it, that leader's own token may be lower than this one.
                 if let Ok(marker) = commit_marker(&replica.group, active, deadline).await
                     && marker.log_id.leader_id.term() == term
                     && marker.leader == self.scope.node.id()

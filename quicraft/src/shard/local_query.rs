@@ -26,10 +26,11 @@ use crate::{Error, Queryable};
 /// The size from which an encoded query counts as costly, like an output that takes long to encode.
 const LARGE_QUERY_BYTES: usize = 16 << 10;
 
-/// The interval at which a query that has to run in place checks whether it may.
+/// The interval at which a query that has to run in place tries again to get a permit.
 const IN_PLACE_RETRY: Duration = Duration::from_millis(5);
 
-/// The size up to which an output is decoded on the caller's worker without further protection.
+/// The size up to which an output is decoded directly on the caller's worker. A larger output is
+/// decoded inside `shield`, so that the worker's other tasks keep running.
 const SMALL_OUTPUT_BYTES: usize = 256 << 10;
 
 /// The encoded output of a query.
@@ -55,8 +56,8 @@ fn run_encoded<S: Queryable>(state: &GroupState, query: &[u8]) -> Option<Encoded
 }
 
 impl<S: Queryable> Shard<S> {
-    /// Runs `query` on the current state of `replica`. A query in place blocks the caller's task, so from
-    /// the time `in_place_until` on, it runs in place only if it cannot be encoded.
+    /// Runs `query` on the current state of `replica`. Running in place blocks the caller's task,
+    /// so after `in_place_until`, a query runs in place only if it cannot be encoded.
     pub(super) async fn query_replica(
         &self,
         replica: &Replica,
@@ -90,7 +91,8 @@ impl<S: Queryable> Shard<S> {
             }
         }
 
-        // A semaphore would give its permit to a caller that may have stopped polling, so this retries.
+        // Retry instead of waiting on the semaphore, which could give its permit to a caller that
+        // has stopped polling.
         loop {
             if let Some(output) = self.try_in_place(replica, query, deadline).await? {
                 return Ok(output);

@@ -13,7 +13,7 @@ use tracing::{Instrument as _, Span};
 
 use crate::{Error, ErrorKind};
 
-/// The duration from which a request is logged.
+/// A request that takes at least this long is logged.
 const SLOW_REQUEST: Duration = Duration::from_secs(1);
 
 /// The period in which a node logs up to ten slow requests.

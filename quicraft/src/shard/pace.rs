@@ -13,7 +13,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The time gains or loses at most one part in this many, until it agrees with the cluster's clock.
+/// The shard's time runs fast or slow by at most `1 / SLEW`, until it agrees with the cluster's
+/// clock.
 pub(super) const SLEW: u64 = 100;
 
 /// The leader's clocks at the moment when it accepted a command. All times are in microseconds. See
@@ -74,7 +75,8 @@ impl Pace {
         let time = if self.time == 0 {
             reading.time
         } else if reading.is_agreed {
-            // Dividing the difference would always give 0 on a busy shard.
+            // Divide before subtracting. On a busy shard, entries are so close together that
+            // dividing their difference would always give 0.
             let slack = reading.uptime / SLEW - since / SLEW;
             debug_assert!(slack <= counted, "the time must not go back");
             let shown = reading.time.saturating_sub(self.latest);

@@ -163,7 +163,8 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
-        // The leader adds its stamp after the manager has checked the size.
+        // Leave room for the headers here, because the leader adds its stamp only after the manager
+        // has checked the size.
         let limit = self.client.entry_bytes_max();
         let room = limit.saturating_sub(HEADERS_BYTES_MAX);
         let too_large = |size: usize| {

@@ -19,7 +19,8 @@ use super::time::is_paced;
 /// How often a replica that lacks the marker checks whether it has become the leader.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The switches that a proposer passes on to a shard.
+/// The release and the entry format that the cluster has switched to. A proposer passes them on to
+/// a shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Active {
     pub(super) release: u64,
@@ -43,7 +44,7 @@ impl Active {
     }
 }
 
-/// A cache of the cluster's switches, which every request needs.
+/// A cache of the cluster's active release and entry format, which every request needs.
 #[derive(Debug, Default)]
 pub(super) struct ActiveRelease {
     /// Whether this node's own release and format are active. They then stay active for as long as

@@ -18,7 +18,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns the number of IDs from which the table counts as having reached `bytes_max`.
+    /// Converts the limit `bytes_max` to the number of IDs at which the table counts as full.
     ///
     /// The responses to the commands in flight are not known yet, so those commands are refused only if
     /// even empty responses would not fit. They can therefore make the table exceed its limit.
@@ -70,7 +70,8 @@ impl From<Stored> for Requests {
 fn cost(response: &Response) -> u64 {
     let bytes = match response {
         Response::Value(value) => value.len(),
-        // The text of an error may differ between releases, and must not make replicas differ.
+        // Do not count the text of an error. It may differ between releases, and must not make
+        // replicas differ.
         _ => 0,
     };
     ID_BYTES + bytes as u64

@@ -100,8 +100,9 @@ fn positional_command(value: &Captured) -> Result<Command, CodecError> {
     }
 }
 
-/// Decodes the contents of [`Response::Refused`]. A refusal always fits in a frame with its field
-/// names, so the different index of that variant in [`MetaReply`] is never sent.
+/// Decodes the contents of [`Response::Refused`]. That variant has a different index in
+/// [`MetaReply`]. The index is never sent, because a refusal always fits in a frame when it is
+/// encoded with its field names.
 pub(super) fn refusal<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Box<MetaRefusal>, D::Error> {

@@ -53,7 +53,8 @@ const HEADER_BYTES_MAX: usize = {
     header + flags + release + request + reading + ids_max + cluster
 };
 
-/// The capacity of [`BUFFER`]. A longer value keeps the memory into which it was encoded.
+/// The capacity of [`BUFFER`]. A longer value takes over the buffer's memory instead of being
+/// copied.
 const BUFFER_BYTES: usize = 4 << 10;
 
 thread_local! {
@@ -88,8 +89,9 @@ pub(crate) enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Parts<'a> {
     pub(crate) origin: Origin,
-    /// The shard switches to this release first, unless it has already done so. A command that
-    /// needs a release therefore never overtakes the marker.
+    /// The shard switches to this release before it applies the command, unless it has already done
+    /// so. The command therefore never runs under an older release, even if it reaches the log
+    /// before the release marker.
     pub(crate) release: u64,
     /// Whether the command is in format 3. A proposer sets this once the cluster has switched to
     /// protocol version 7, because the leader may not know of that yet.
@@ -117,7 +119,8 @@ impl Parts<'_> {
         flags
     }
 
-    /// Returns the version of the layout. Once a command has a time, the format of that time decides.
+    /// Returns the version of the layout. If the command has a time, the format of that time
+    /// determines the version.
     fn version(&self) -> u8 {
         match self.stamp.time {
             Time::Paced(_) => PACED,
@@ -159,7 +162,8 @@ pub(crate) struct Request {
     pub(crate) key: u128,
     /// How long the response is remembered.
     pub(crate) seconds: u64,
-    /// The size of the shard's table of IDs from which this one is refused. See [`Stamp::ids_max`].
+    /// This ID is refused if the shard's table of IDs has reached this size in bytes. See
+    /// [`Stamp::ids_max`].
     pub(crate) bytes_max: u64,
 }
 
@@ -194,11 +198,12 @@ impl Request {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) time: Time,
-    /// The short ID of a restored cluster until the shard has recorded it, and otherwise 0.
+    /// After a restore or a repair, the shard's new era (see `era_of`), until the shard has
+    /// recorded that era. Otherwise 0.
     pub(crate) cluster: u64,
-    /// The number of request IDs from which the command's ID is refused. Only a command with a
-    /// request and a [`Reading`] has this. Responses may have other sizes in other releases, so the
-    /// leader converts the limit in bytes to a number on which all replicas agree.
+    /// The command's request ID is refused if the shard already remembers this many IDs. Only a
+    /// command with a request and a [`Reading`] has this. Responses may have other sizes in other
+    /// releases, so the leader converts the limit in bytes to a number on which all replicas agree.
     pub(crate) ids_max: Option<u64>,
 }
 

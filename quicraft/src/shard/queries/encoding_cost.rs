@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The time for encoding an output from which it is cheaper to run the query in place.
+/// If encoding an output takes longer than this, it is cheaper to run the query in place.
 const ENCODING_TIME_MAX: Duration = Duration::from_micros(25);
 
 /// The encoding does not matter if the query takes this many times as long.
@@ -17,8 +17,8 @@ const COSTLY_OUTPUTS_MIN: u32 = 3;
 /// While queries run in place, one in this many is still encoded, to notice when that is cheap again.
 const SAMPLE_INTERVAL: u32 = 64;
 
-/// The number of one replica's queries that run in place concurrently. Each occupies a thread outside
-/// the node's budget.
+/// The number of one replica's queries that run in place concurrently. Each occupies a thread that
+/// does not count towards the node's limit on read threads.
 const IN_PLACE_MAX: usize = 32;
 
 /// The recent cost of encoding a replica's outputs.

@@ -18,7 +18,7 @@ use super::wire::{Request, Response, Ticket};
 use crate::shard::entry::Types;
 use crate::shard::limits::TIMEOUT;
 
-/// The number of cancelled queries that the leader is told about without waiting for the next poll.
+/// Once this many queries have been cancelled, a new poll reports them to the leader immediately.
 const RELEASED_MAX: usize = 1_000;
 
 /// The pause before the queries of a lost subscription are repeated.
@@ -71,8 +71,8 @@ impl Subscriber {
         Some(subscription)
     }
 
-    /// Issues a ticket. Call this before sending the query, which may be woken before it has a
-    /// response.
+    /// Issues a ticket. Call this before sending the query, because a poll may wake the query
+    /// before the leader's response to it arrives.
     pub(crate) fn enrol(self: &Arc<Self>) -> Enrolled<'_> {
         let mut subscription = self.subscription();
         let token = *subscription.token.get_or_insert_with(chance::random);
