@@ -2,8 +2,8 @@
 //! restored from an older copy. The decisions are in `admission/lineage`.
 //!
 //! The file is written in the background, so that a slow disk does not delay a handshake. A crash
-//! can therefore lose the record of a link that is a few milliseconds old. The previous record is
-//! then an ancestor of the peer, so this never causes a refusal.
+//! can therefore lose the record of a link that is a few milliseconds old. The record on disk then
+//! names an ancestor of the peer's incarnation, so the loss never causes a refusal.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -71,8 +71,8 @@ impl Restore {
         self.stored.load(Ordering::Acquire)
     }
 
-    /// Returns the [time of the last restore](Introduction::last_restore) for a handshake. Peers may admit
-    /// the node because of a new time too, so that is withheld until it is on disk.
+    /// Returns the [time of the last restore](Introduction::last_restore) for a handshake. A new
+    /// time can also make peers admit the node, so this returns 0 until the new time is on disk.
     pub(crate) fn last_restore(&self) -> u64 {
         let lineage = lock(&self.lineage);
         if *self.state.borrow() == RestoreState::Undetected || self.is_reported() {
@@ -117,8 +117,9 @@ impl LocalNode {
         lock(&self.restore.lineage).last_met(uid, peer)
     }
 
-    /// Protocol rules A12 and A4: refuses a peer that is a copy whether or not another process with its
-    /// ID is running, so that it does not cause a probe of that process.
+    /// Protocol rules A12 and A4: refuses a peer whose history already shows that it runs on a
+    /// copied data directory. The result does not depend on whether another process with the peer's
+    /// ID is running, so this check comes first and avoids probing that process.
     pub(crate) fn check_before_probe(
         &self,
         peer: &Introduction,
@@ -157,8 +158,9 @@ impl LocalNode {
         }
     }
 
-    /// Deletes the records of all peers, and blocks until they are gone from the disk too. They would
-    /// otherwise be outdated evidence once `admit_lost_disks` is switched off again.
+    /// Deletes the records of all peers, and blocks until they are gone from the disk too.
+    /// Otherwise peers would be checked against outdated records once `admit_lost_disks` is
+    /// switched off again.
     pub(crate) fn clear_incarnations(&self) {
         lock(&self.restore.lineage).clear_peers();
         self.write_lineage();
@@ -213,7 +215,8 @@ impl LocalNode {
         let tracked = self.tasks.token();
         drop(crate::task::spawn_blocking_on(&self.runtime, move || {
             local.write_lineage();
-            // A shutdown that has waited for the token must find the node released.
+            // Drop the node before the token, so that a shutdown that waits for the token finishes
+            // only after this task has released the node.
             drop(local);
             drop(tracked);
         }));

@@ -156,7 +156,7 @@ pub struct LastClose {
     pub code: Option<CloseCode>,
     /// A description of which side ended the connection and why.
     pub reason: String,
-    /// The fault because of which the peer has stopped, if it has
+    /// The fault that made the peer stop, if it has
     /// [reported one](crate::TransportHandle::set_fault).
     pub fault: Option<String>,
     /// The time at which the connection ended.
@@ -285,11 +285,12 @@ pub struct LinkStatus {
     /// [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max). If the
     /// two nodes have different settings, the smaller setting applies.
     pub datagram_bytes: Option<u16>,
-    /// Whether the link sends single datagrams for the time being, because it has
-    /// [lost its batches](crate::Event::BatchesLost).
+    /// Whether the link has temporarily stopped batching datagrams, because
+    /// [batched packets were being lost](crate::Event::BatchesLost).
     pub avoids_batches: bool,
-    /// Whether the link's handshake was sent without ECN marks, so that the link does not use ECN. That
-    /// happens after dials have gone unanswered, and if the peer's handshake has arrived without marks.
+    /// Whether the link's handshake was sent without ECN marks, so that the link does not use ECN.
+    /// That happens after several dials got no response, or if the peer's handshake arrived without
+    /// marks.
     pub avoids_ecn: bool,
     /// Packets lost on this link.
     pub lost_packets: u64,

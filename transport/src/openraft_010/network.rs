@@ -51,7 +51,8 @@ pub struct RaftNetwork<C: RaftTypeConfig, S> {
     /// Records whether the peer is unreachable or has stalled. This state is shared by all append
     /// streams that this client opens.
     outage: Outage,
-    /// Follows the `Raft` that served the group most recently, even after its registration was dropped.
+    /// Signals when the `Raft` that most recently served the group stops. It works even after that
+    /// `Raft`'s registration was dropped.
     stopped: Stopped,
     is_for_heartbeats: bool,
     /// The handle for sending batched heartbeats. This is `Some` only if this client was created
@@ -202,8 +203,9 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
-        // openraft dates a response by its request, so a late response renews the lease safely.
-        // 0.10.0-alpha.37 stops waiting after one heartbeat interval, but later versions do not.
+        // openraft measures the lease from the time at which the request was sent, so it is safe to
+        // wait for a late response. 0.10.0-alpha.37 stops waiting after one heartbeat interval, but
+        // later versions do not.
         let limit = if is_alpha::<C>() {
             option.hard_ttl()
         } else {
@@ -350,8 +352,9 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         if let Some(stopped) = Self::served_raft(&self.client) {
             self.stopped = stopped;
         }
-        // Never fail here. openraft waits out its backoff inside `input`, so a request must be
-        // taken before an error is reported. If there is no peer, each request fails individually.
+        // Never fail here. openraft waits out its backoff inside `input`, so a request must be read
+        // from `input` before an error is reported. If there is no peer, each request fails
+        // individually.
         let replies = match &self.client.peer {
             Some(peer) if !self.is_for_heartbeats => self.replicate(peer, input),
             _ => self.heartbeats(input, option),

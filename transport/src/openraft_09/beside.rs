@@ -87,7 +87,8 @@ where
         if self.quicraft.is_linked() {
             return self.quicraft.append_entries(request, option).await;
         }
-        // The other network may move the follower's log on, which outdates an unfinished append.
+        // Abandon any unfinished Quicraft append, because it becomes outdated if the other network
+        // advances the follower's log.
         self.quicraft.abandon_append();
         self.own.append_entries(request, option).await
     }

@@ -186,7 +186,8 @@ where
         Ok(())
     }
 
-    /// Returns the error for the append of the range `sent`, and reports an entry that blocks the group.
+    /// Converts `reason` to the error for the failed append of the range `sent`. If an entry cannot
+    /// be sent or the peer cannot decode it, also reports that entry, because it blocks the group.
     fn unanswered(&self, sent: &AppendRange<C::NodeId>, reason: Unanswered) -> Failure<C> {
         let route = self.client.ends.route;
         let failure: CallFailure = match reason {

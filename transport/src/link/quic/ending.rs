@@ -8,7 +8,8 @@ use crate::close::CloseCode;
 /// The longest description of a fault that is sent or accepted, in bytes.
 pub(crate) const FAULT_BYTES_MAX: usize = 512;
 
-/// Returns the fault that a peer has named when it shut down, without any control characters.
+/// Returns the description of the fault that a peer reported when it shut down. Control characters
+/// are replaced with spaces.
 pub(crate) fn fault(error: &ConnectionError) -> Option<String> {
     let ConnectionError::ApplicationClosed(close) = error else {
         return None;

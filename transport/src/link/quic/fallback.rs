@@ -1,13 +1,14 @@
 //! Falls back to plain datagrams on paths that lose our batches or our ECN marks.
 //!
-//! **Batches.** Some drivers accept a send with segmentation offload, and then drop it. A link that loses
-//! about as many packets as it sends in batches therefore sends single datagrams for a while. An outage
-//! looks the same, so the first pause is short. It grows each time that batches are lost again. A handshake
-//! is never batched.
+//! **Batches.** Some drivers accept a send with segmentation offload, and then drop it. A link that
+//! loses about as many packets as it sends in batches therefore sends single datagrams for a while.
+//! A network outage causes the same losses, so the first pause in batching is short. It grows each
+//! time that batches are lost again. A handshake is never batched.
 //!
-//! **ECN.** Some routers drop every marked packet. Every third dial in a row is therefore sent without the
-//! mark, and a node responds to a handshake in the way in which it has received it. quinn then finds that its
-//! marks do not arrive, and stops marking the connection's packets.
+//! **ECN.** Some routers drop every marked packet. Every third dial in a row is therefore sent
+//! without the mark, and a node marks its response to a handshake only if the handshake arrived
+//! marked. quinn then finds that its marks do not arrive, and stops marking the connection's
+//! packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,13 +29,14 @@ const BATCH_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 
 const BATCH_PAUSE_FACTOR: u32 = 6;
 
-/// The number of batched datagrams below which an interval shows nothing.
+/// The minimum number of batched datagrams in an interval for its losses to be evaluated.
 const BATCHED_MIN: u64 = 4;
 
 /// One in this many consecutive dials is sent without the ECN mark.
 const DIALS_PER_UNMARKED: u32 = 3;
 
-/// The number of addresses that are remembered as unmarked. Anyone can send a handshake packet.
+/// The maximum number of addresses that are remembered as unmarked. The limit is needed because
+/// anyone can add an address by sending a handshake packet.
 const UNMARKED_MAX: usize = 1_024;
 
 /// Returns whether a datagram belongs to a handshake, because it has a long header (RFC 9000, 17.2).
@@ -46,7 +48,7 @@ pub(super) fn is_handshake(datagram: &[u8]) -> bool {
         .is_some_and(|first| first & LONG_HEADER != 0)
 }
 
-/// Returns whether to mark the next dial, after `failed` consecutive failed ones.
+/// Returns whether the next dial carries the ECN mark, after `failed` consecutive failed dials.
 pub(crate) const fn marks_dial(failed: u32) -> bool {
     failed % DIALS_PER_UNMARKED != DIALS_PER_UNMARKED - 1
 }
@@ -80,8 +82,8 @@ impl Traffic {
 struct Pause {
     length: Duration,
     until: Instant,
-    /// Whether the pause still applies. It ends only at a check, so that no interval mixes both ways of
-    /// sending.
+    /// Whether the pause still applies. It ends only in `check_batches`, so that no check interval
+    /// mixes batched and single datagrams.
     is_active: bool,
 }
 
@@ -107,8 +109,8 @@ impl Fallbacks {
         }
     }
 
-    /// Judges the `traffic` to `address` since the last check. Returns the length of the pause in batching,
-    /// if one begins now.
+    /// Checks whether the `traffic` to `address` since the last check shows that batches are being
+    /// lost. Returns the length of the pause in batching, if one begins now.
     pub(crate) fn check_batches(
         &self,
         address: SocketAddr,
@@ -137,7 +139,7 @@ impl Fallbacks {
             Some(previous) => BATCH_PAUSE_MAX.min(previous.length * BATCH_PAUSE_FACTOR),
             None => BATCH_PAUSE_MIN,
         };
-        // Peers that have moved leave their former addresses behind.
+        // Remove pauses that ended long ago, or the former addresses of peers would accumulate.
         pauses.retain(|_, pause| now < pause.until + BATCH_PAUSE_MAX);
         let pause = Pause {
             length,

@@ -16,12 +16,13 @@ use super::udp::CappedSocket;
 use crate::link::node::LocalNode;
 use crate::lock::lock;
 
-/// One in this many consecutive failed dials uses a spare port. The others use the listening port,
+/// While dials keep failing, one in this many uses a spare port. The others use the listening port,
 /// which a firewall may require.
 const DIALS_PER_SPARE: u32 = 4;
 
-/// Returns whether to dial `target` from a spare port, after `failed` consecutive failed dials. `own`
-/// is the listening address. No NAT lies between two ports of one address.
+/// Returns whether to dial `target` from a spare port, after `failed` consecutive failed dials.
+/// `own` is the listening address. A target with the same IP address never needs a spare port,
+/// because there is no NAT on that path.
 pub(crate) fn is_due(failed: u32, own: SocketAddr, target: SocketAddr) -> bool {
     failed % DIALS_PER_SPARE == DIALS_PER_SPARE - 1 && own.ip() != target.ip()
 }
@@ -32,7 +33,7 @@ pub(crate) struct SparePorts(Mutex<Vec<Endpoint>>);
 
 impl SparePorts {
     /// Binds a new port at the node's own address. Returns `None` if that fails, in which case the
-    /// listening port is as good as any.
+    /// caller dials from the listening port.
     pub(crate) fn open(&self, local: &LocalNode) -> Option<Endpoint> {
         let mut address = local.local_addr()?;
         address.set_port(0);

@@ -16,7 +16,8 @@ use crate::raft_limits::{
 /// openraft builds the next request. `last_entries` is the number of entries in the previous
 /// request.
 ///
-/// The transport does not see these clients work, so it cannot [collect a batch](crate::batch).
+/// The transport cannot observe whether these clients are still running, so it cannot
+/// [collect a batch](crate::batch).
 pub(super) async fn let_writers_run(last_entries: usize, has_frames_in_flight: bool) {
     if last_entries >= APPEND_FULL_ENTRIES {
         return;

@@ -49,7 +49,7 @@ pub(super) struct InFlight<C: RaftTypeConfig>(Mutex<Frames<C>>);
 
 struct Frames<C: RaftTypeConfig> {
     frames: VecDeque<SentFrame<C>>,
-    /// The delay of commit updates that the peer allowed in its latest response.
+    /// How long commit updates may be delayed, according to the peer's latest response.
     commit_delay: Duration,
 }
 
@@ -98,7 +98,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
         self.lock().frames.pop_front()
     }
 
-    /// Records the delay of commit updates that a response has allowed.
+    /// Records how long a response allows commit updates to be delayed.
     pub(super) fn set_commit_delay(&self, delay: Duration) {
         self.lock().commit_delay = delay;
     }
@@ -115,7 +115,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }
     }
 
-    /// Returns the delay of commit updates that the peer currently allows.
+    /// Returns how long the peer currently allows commit updates to be delayed.
     pub(super) fn commit_delay(&self) -> Duration {
         self.lock().commit_delay
     }

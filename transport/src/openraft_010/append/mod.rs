@@ -98,15 +98,15 @@ pub(crate) struct AppendContext<I> {
     /// The format in which entries are encoded. It must match the method number with which the
     /// append stream was opened.
     pub(crate) form: ValueForm,
-    /// The entries that the streams to any follower have verified.
+    /// The entries whose encoding has been verified. The streams to all followers share this.
     pub(crate) verified: Arc<Verified>,
     /// Called with any entry that the peer cannot accept.
     pub(crate) on_unsendable: Arc<dyn Fn(&UnsendableEntry) + Send + Sync>,
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
     /// stream to the next.
     pub(crate) outage: Outage,
-    /// Whether openraft dates a response by the latest request that ends at the same log ID, as
-    /// 0.10.0-alpha.37 does. See [`in_flight`].
+    /// Whether openraft gives a response the send time of the latest request that ends at the same
+    /// log ID, as 0.10.0-alpha.37 does. See [`in_flight`].
     pub(crate) misdates_responses: bool,
 }
 
@@ -321,7 +321,8 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
 
             let next_reply = async {
                 // Do not poll the session until a frame is in flight. Otherwise a peer that is down
-                // would cause an error before a request was taken.
+                // would cause an error before a request was read from openraft, which would skip
+                // its backoff.
                 until(|| !self.in_flight.is_empty()).await;
                 receiver.next().await
             };

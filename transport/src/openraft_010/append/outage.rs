@@ -15,9 +15,10 @@
 //! - The commit index in the request can never lower the follower's commit index.
 //! - openraft measures the renewed lease from the time before the request started to wait.
 //!
-//! The request is dropped if its leader has stepped down in the meantime. A leader that was restored from
-//! an old copy steps down when a peer refuses it. Its vote can still be the latest that this peer has
-//! seen, so the peer would follow it as soon as an operator readmits the node.
+//! The request is dropped if its leader has stepped down in the meantime. This matters for a leader
+//! that was restored from an old copy, which steps down when a peer refuses it. That leader's vote
+//! can still be the latest that the peer has seen. If the request were still sent, the peer would
+//! follow that leader as soon as an operator readmits it.
 //!
 //! The wait ends immediately if the `Raft` stops (see [`OwnLogs::stopped`](super::OwnLogs::stopped)).
 

@@ -51,9 +51,10 @@ pub(crate) struct OwnLog<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> OwnLog<C> {
     /// Returns whether the entry at `index` has been purged.
     ///
-    /// openraft never purges an entry that a stream still needs. But if a follower's log goes back,
-    /// openraft switches to a snapshot without stopping the stream. That stream would then send empty
-    /// requests for as long as the follower accepts them, instead of the entries after the snapshot.
+    /// openraft never purges an entry that a stream still needs. But if a follower loses entries,
+    /// openraft switches to a snapshot without stopping the stream. That stream would then send
+    /// empty requests for as long as the follower accepts them, instead of the entries after the
+    /// snapshot.
     pub(super) fn has_purged(&self, index: u64) -> bool {
         let last_purged = self.metrics.borrow_watched().purged.index();
         last_purged.is_some_and(|last_purged| index <= last_purged)
@@ -88,8 +89,8 @@ impl<C: RaftTypeConfig> OwnLog<C> {
         *self.expedited.borrow()
     }
 
-    /// Waits until any of these values may have changed. Returns `false` if the Raft has stopped or
-    /// is no longer served.
+    /// Waits until the log's metrics or the request to expedite commits may have changed. Returns
+    /// `false` if the Raft has stopped or is no longer served.
     ///
     /// This method is cancel safe.
     pub(super) async fn changed(&mut self) -> bool {
@@ -109,7 +110,8 @@ impl<C: RaftTypeConfig> OwnLog<C> {
 pub(crate) struct OwnLogs(Mutex<HashMap<GroupId, Weak<Listing>>>);
 
 impl OwnLogs {
-    /// Lists `metrics` as the log of `group`, until the result is dropped or another log replaces it.
+    /// Registers `metrics` as the log of `group`, until the returned `Listing` is dropped or
+    /// another log is registered for the group.
     pub(crate) fn list<C: RaftTypeConfig>(
         self: &Arc<Self>,
         group: GroupId,
@@ -157,12 +159,14 @@ impl OwnLogs {
 
 /// Creates futures that complete when one `Raft` has stopped.
 ///
-/// openraft reads the responses of a stopped leader to their end, and holds its log meanwhile.
+/// The futures end a stopped leader's append streams. Otherwise openraft would keep reading
+/// responses until each stream ends, and would hold on to the log during that time.
 #[derive(Clone)]
 pub(crate) struct Stopped(Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl Stopped {
-    /// Follows the `metrics` of a `Raft`. They should rarely change, and close when it stops.
+    /// Detects that a `Raft` has stopped when its `metrics` channel closes. Pass metrics that
+    /// rarely change, because each change wakes the waiting futures.
     pub(crate) fn when_closed<C: RaftTypeConfig, T: Send + Sync + 'static>(
         metrics: WatchReceiverOf<C, T>,
     ) -> Self {
@@ -178,8 +182,9 @@ impl Stopped {
 
     /// Returns a future that completes when the `Raft` stops.
     ///
-    /// If the `Raft` has already stopped, the future never completes. The caller then belongs to its
-    /// successor, which is not served yet and would open one stream after another.
+    /// If the `Raft` has already stopped, the future never completes. The caller then belongs to
+    /// the group's next `Raft`, which is not served yet. Completing immediately would end each of
+    /// its append streams, so it would keep opening new ones.
     pub(crate) fn wait(&self) -> BoxFuture<'static, ()> {
         let mut stopped = (self.0)();
         match (&mut stopped).now_or_never() {

@@ -31,7 +31,8 @@ use crate::raft_limits::APPEND_COMMIT_DELAY_MAX;
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     end: LogEnd,
-    /// The index of the last membership entry that was sent. Its commit is never delayed.
+    /// The index of the last membership entry that was sent. The commit update for that entry is
+    /// never delayed.
     membership: Option<u64>,
 }
 
@@ -43,7 +44,8 @@ enum Next {
     Commit(Duration),
     /// No request yet.
     Nothing,
-    /// No request yet, or one that the commit of the entries in flight is about to make obsolete.
+    /// Either no request, or a commit update that will be obsolete as soon as the entries in flight
+    /// are committed.
     Premature,
 }
 
@@ -115,9 +117,9 @@ impl<C: RaftTypeConfig> Pacing<C> {
 
     /// Waits until openraft should be asked for the request after the recorded one.
     ///
-    /// Only the entries in flight can extend the wait beyond [`APPEND_COMMIT_DELAY_MAX`]. openraft
-    /// has to be asked by then even if there is nothing to send, because it may want to end the
-    /// stream.
+    /// The wait exceeds [`APPEND_COMMIT_DELAY_MAX`] only while uncommitted entries are in flight.
+    /// Otherwise openraft must be asked within that time even if there is nothing to send, because
+    /// it may want to end the stream.
     pub(super) async fn wait(&mut self, in_flight: &InFlight<C>) {
         if self.sent.end.committed >= self.sent.end.last {
             return;

@@ -119,8 +119,9 @@ where
         let replies = checked
             .map(move |request| {
                 let service = Arc::clone(&service);
-                // When a task has used up its budget, tokio defers its futures and resumes them in a
-                // different order, so the requests would reach openraft out of order.
+                // Disable tokio's cooperative budget. When a task has used up its budget, tokio
+                // defers its futures and resumes them in a different order, so the requests would
+                // reach openraft out of order.
                 unconstrained(async move { service.append(request?, version).await })
             })
             .buffered(SESSION_REQUESTS_MAX)
@@ -164,7 +165,8 @@ where
 
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let outcome = outcome_of::<C>(response, prev, end.clone());
-        // openraft accepts all entries or none, and the next request starts at this one's end.
+        // Treat a partial match as an error, because openraft accepts all entries or none, and the
+        // next request starts where this request ends.
         if outcome.as_ref().is_ok_and(|matched| *matched < end) {
             return Err(internal("only part of an append was accepted"));
         }

@@ -1,5 +1,6 @@
-//! Detects whether this node is under load, which is the case from [`APPEND_LOAD_REQUESTS`] appends
-//! in one period. Delaying commit updates then saves a noticeable amount of work.
+//! Detects whether this node is under load, which means that it receives at least
+//! [`APPEND_LOAD_REQUESTS`] appends in one period. Delaying commit updates then saves a noticeable
+//! amount of work.
 
 use std::sync::Mutex;
 

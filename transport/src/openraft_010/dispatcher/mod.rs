@@ -275,7 +275,8 @@ where
             request.is_applied(&metrics.vote, &metrics.last_applied)
         };
         // The leader counts this response as an acknowledgement, which confirms reads and extends
-        // its lease. The metrics may be outdated, and reading them grants no lease.
+        // its lease. The metrics may be outdated, and reading them grants no lease, so the `Raft`
+        // must also accept a heartbeat from this leader.
         if applied {
             applied = self.accepts_leader(request.vote.clone()).await?;
         }

@@ -66,7 +66,7 @@ pub(super) fn queue() -> (mpsc::Sender<Heartbeat>, mpsc::Receiver<Heartbeat>) {
 /// How long the response to a heartbeat may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waits {
-    /// The time that a response normally takes at most. It is shorter than the heartbeat interval.
+    /// The longest time that a response normally takes. It is shorter than the heartbeat interval.
     pub(crate) expected: Duration,
     /// The time after which the heartbeat fails.
     pub(crate) limit: Duration,
@@ -138,8 +138,8 @@ impl HeartbeatClient {
             });
         }
 
-        // Periodic heartbeats are further apart, so a heartbeat that comes earlier must be for a
-        // read.
+        // Periodic heartbeats are more than `expected` apart, so a heartbeat that follows the
+        // previous one sooner must be for a read.
         let is_for_read = self.expires.is_some_and(|expires| now < expires);
         self.expires = Some(now + expected);
 

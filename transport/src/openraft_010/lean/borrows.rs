@@ -1,7 +1,8 @@
 //! Detects, in Quicraft's own tests, a thread that borrows the value of a watch channel twice.
 //!
-//! The second borrow waits for any sender that has begun to wait for the first, so the two threads
-//! deadlock. That needs rare timing on real threads, and can never happen in a simulation.
+//! If a sender on another thread is waiting for the first borrow to end, the second borrow waits
+//! for that sender, so the two threads deadlock. That needs rare timing on real threads, and can
+//! never happen in a simulation.
 
 use std::cell::RefCell;
 

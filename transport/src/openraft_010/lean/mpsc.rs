@@ -77,7 +77,8 @@ impl<T: OptionalSend> MpscSender<LeanMpsc, T> for QueueSender<T> {
         }
         permit.forget();
 
-        // Most queues never hold two messages, and the first allocation would have four slots.
+        // Allocate a single slot, because most queues never hold two messages and `VecDeque` would
+        // start with four slots.
         if state.messages.capacity() == 0 {
             state.messages.reserve_exact(1);
         }

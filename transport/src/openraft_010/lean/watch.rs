@@ -29,7 +29,8 @@ pub struct ValueReceiver<T> {
 /// A borrowed value. The value cannot change until this is dropped.
 #[derive(Debug)]
 pub struct ValueRef<'a, T> {
-    /// This crate's unit tests omit the check, because openraft's conformance tests borrow twice.
+    /// Detects a double borrow. This crate's unit tests omit the check, because openraft's
+    /// conformance tests borrow twice.
     #[cfg(all(feature = "fuzzing", not(test)))]
     _borrow: super::borrows::Borrow,
     value: RwLockReadGuard<'a, T>,
@@ -130,7 +131,8 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<LeanWatch, T> for ValueReceiv
     async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
             let changed = self.shared.changed.notified();
-            // The senders are checked first, so that the last change before the end is not missed.
+            // Read the sender count before the version, so that a change made just before the last
+            // sender is dropped is not missed.
             let has_ended = self.shared.senders.load(Ordering::SeqCst) == 0;
             let version = self.shared.version();
             if version != self.seen {

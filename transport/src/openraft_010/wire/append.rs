@@ -79,7 +79,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         }
     }
 
-    /// Makes the splitter skip the check of entries that are already `verified`, and add to those.
+    /// Makes the splitter skip the encoding check for entries that are already in `verified`, and
+    /// add the entries that it checks to `verified`.
     pub(crate) fn sharing(mut self, verified: &Arc<Verified>) -> Self {
         if self.entries.len() > 0 {
             self.log = LeaderLog::new(verified, &self.head.vote);
@@ -257,8 +258,8 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         }
     }
 
-    /// Makes a successful response allow commit updates to be late by `delay`, if the leader's
-    /// protocol `version` can express that.
+    /// Adds to a successful response that the leader may delay commit updates by `delay`, if the
+    /// leader's protocol `version` supports that.
     pub(crate) fn allowing(self, delay: Duration, version: u16) -> Self {
         let millis = u8::try_from(delay.as_millis()).unwrap_or(u8::MAX);
         match self {
@@ -269,7 +270,7 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         }
     }
 
-    /// Returns the time by which the follower allows commit updates to be late.
+    /// Returns how long the follower allows commit updates to be delayed.
     pub(crate) fn commit_delay(&self) -> Duration {
         match self {
             Self::MatchedWithDelay(_, millis) => Duration::from_millis((*millis).into()),

@@ -9,8 +9,8 @@ use super::pacing::{Limit, PacingGain};
 use super::path::{Path, Round};
 use super::slow_start::SlowStart;
 
-/// The minimum window in bytes. It holds more Ethernet packets than share an acknowledgement, so
-/// that the sender never waits for the receiver's acknowledgement timer.
+/// The minimum window in bytes. It holds more Ethernet packets than the receiver covers with one
+/// acknowledgement, so that the sender never waits for the receiver's acknowledgement timer.
 const WINDOW_MIN: u64 = 24 * 1024;
 
 /// Loss without a queue counts as congestion if more than one byte is lost for this many delivered
@@ -32,7 +32,7 @@ const PROBE_MAX: u64 = 16;
 /// senders. A queue that this sender built by probing is gone after two rounds.
 const QUEUED_ROUNDS_MAX: u32 = 4;
 
-/// The number of losses until which a new sender's competing window grows exponentially. This
+/// A new sender's competing window grows exponentially until it has had this many losses. This
 /// replaces slow start for a sender that found the queue already filled by others, and would
 /// otherwise need a minute to get its share.
 const HEAD_START_LOSSES: u8 = 4;
@@ -44,7 +44,8 @@ const RTT_FACTOR_MAX: u32 = 8;
 /// The minimum time between two drains.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The minimum number of round trips between two drains, each of which slows the sender for two.
+/// The minimum number of round trips between two drains. Each drain slows the sender for two round
+/// trips.
 const DRAIN_ROUNDS: u32 = 20;
 
 /// How long the competing window is remembered after the queue has emptied. The queue also empties
@@ -255,8 +256,9 @@ impl Window {
         self.phase = Phase::SlowStart(SlowStart::new(self.minimum()));
     }
 
-    /// Returns whether the current round has lost more than a lossy path explains. On a very short
-    /// path, every loss counts, because switches have queues that are too short to measure.
+    /// Returns whether the current round has lost more bytes than random loss can explain. On a
+    /// very short path, every loss counts, because switches have queues that are too short to
+    /// measure.
     fn is_overloaded(&self) -> bool {
         let round = &self.round;
         let tolerated = if self.is_paced() {
@@ -275,8 +277,8 @@ impl Window {
         };
         let has_queue = start.finds_queue(&self.path, ack, self.initial);
         if has_queue || self.is_overloaded() {
-            // The samples of the bandwidth lag behind a window that doubles, so assume that the path
-            // carries at least a third of the bytes in flight in each round trip.
+            // The bandwidth samples lag behind while the window is doubling, so assume that the
+            // path carries at least a third of the bytes in flight in each round trip.
             self.path.record_rate(per_second(ack.in_flight / 3, rtt));
             self.phase = Phase::TRACKING;
             self.reduced_at = Some(ack.now);
@@ -405,7 +407,8 @@ impl Window {
         self.previous_probe = probe;
 
         let probe = if full && has_room {
-            // Other senders make the round trip vary, which can be mistaken for jitter.
+            // End the head start only if the round trip is close to its base. `has_room` is not
+            // enough, because the variation that other senders cause can be mistaken for jitter.
             if self.round.min_rtt <= self.path.base_rtt() + self.path.queue_target() {
                 self.head_start = 0;
             }
@@ -427,8 +430,9 @@ impl Window {
             }
         } else {
             if full && self.round.lost > 0 {
-                // A short queue may be overflowing, so leave other senders the share that they
-                // have. This costs a lone sender nothing, because it fills the path anyway.
+                // A short queue may be overflowing, so reset the estimate to the delivered rate,
+                // which lets other senders keep their share. This costs a lone sender nothing,
+                // because it fills the path anyway.
                 self.path.reset_rate(rate);
             }
             probe / 2
@@ -491,7 +495,9 @@ impl Window {
         self.drain = Drain::Idle(now);
         if self.has_long_queue() {
             let remaining = self.round.min_rtt;
-            // The share of a sender that has just arrived is too small to make a difference.
+            // Keep the phase and the base round-trip time if the drain shortened the queue, or if
+            // this sender is new. A new sender's share of the queue is too small for its drain to
+            // have a visible effect.
             if self.head_start > 0 || before.saturating_sub(remaining) > self.path.queue_target() {
                 return;
             }
