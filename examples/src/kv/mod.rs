@@ -1,9 +1,9 @@
 //! A complete application: a durable key-value store, sharded over many Raft groups.
 //!
-//! Each process is one node and holds a replica of every group. [`store`] persists the logs, votes
-//! and state machines of all groups. [`groups`] and [`host`] run the groups on the manager.
-//! [`http`] is the client API, through which any node serves any request. [`node`] connects these
-//! parts to the transport, and [`process`] wraps the node in a command-line program.
+//! Each process is one node, which by default holds a replica of every group. [`store`] persists the
+//! logs, votes and state machines of all groups. [`groups`] and [`host`] run the groups on the
+//! manager. [`http`] is the client API, through which any node serves any request. [`node`] connects
+//! these parts to the transport, and [`process`] wraps the node in a command-line program.
 
 pub mod backup;
 mod calls;

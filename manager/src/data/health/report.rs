@@ -43,9 +43,9 @@ impl Health {
     /// space, because it still serves reads and the deletes that free space.
     ///
     /// In a cluster, a problem in some groups makes a node unready only if other nodes serve those
-    /// groups and most nodes have no such problem, if the node has no other group to serve, or if
-    /// it has just started and other nodes serve those groups. Check [`reasons`](Self::reasons) to
-    /// learn whether every group is healthy.
+    /// groups and most nodes have no such problem, if the node has no other group to serve, if it is
+    /// cut off from the meta group, or if it has just started and other nodes serve those groups.
+    /// Check [`reasons`](Self::reasons) to learn whether every group is healthy.
     pub fn is_ready(&self) -> bool {
         self.is_confined || !self.reasons.iter().any(Reason::affects_readiness)
     }

@@ -247,7 +247,8 @@ impl Participant {
         match step {
             Step::Prepare { after } => {
                 self.has_taken_part.store(true, Ordering::Relaxed);
-                // This comparison spoils an earlier one, so it must not miss a digest that is failing.
+                // Wait for a digest that is still being computed. This comparison replaces the earlier
+                // one, so a failure of that digest would otherwise go unnoticed.
                 // The last quarter of the leader's timeout is left for the response.
                 let patience = self.origin.config.ask_timeout * 3 / 4;
                 drop(timeout(patience, digests.taken()).await);
