@@ -5,7 +5,8 @@
 //! from here. The others are either fixed by the protocol, or raising them would only hide a fault.
 //! Relationships between limits are checked at compile time.
 //!
-//! The API documentation lists only the limits that an application can meet. The source has the rest.
+//! The API documentation lists only the limits that can affect an application. The others are
+//! documented in the source.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub const CONTROL_BODY_BYTES_MAX: usize = 64 * KIB;
 
 /// Maximum encoded size of a proposed log entry (4 MiB). This is half of the maximum frame size, so
 /// a proposed entry always fits in a frame. A log may still contain a larger entry. Such an entry
-/// is sent up to [`REPLICATED_ENTRY_BYTES_MAX`].
+/// is still replicated if it does not exceed [`REPLICATED_ENTRY_BYTES_MAX`].
 #[doc(hidden)]
 pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 
@@ -42,8 +43,9 @@ pub const REPLICATED_ENTRY_BYTES_MAX: usize = 64 * MIB;
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 * KIB;
 
 /// The size of the frames in which a large append request is sent. If the lane's budget is used up,
-/// a small append of another group waits for one turn of each large request. That is one such frame,
-/// unless other groups send larger requests too.
+/// large requests take turns in it, and a small append of another group waits for one turn of each
+/// large request. A turn sends one frame of this size, or several if other groups are sending
+/// larger frames.
 pub(crate) const PART_BYTES: usize = 256 * KIB;
 
 /// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and
@@ -84,13 +86,14 @@ pub const BUDGET_GROWTH_BYTES_MAX: usize = 16 * MIB;
 #[doc(hidden)]
 pub const LINK_WINDOW_BYTES_MAX: usize = LINK_WINDOW_BYTES + 2 * BUDGET_GROWTH_BYTES_MAX;
 
-/// The number of congestion windows to which a budget grows. Data that follows a lost packet stays
-/// in the budget until the packet has been retransmitted, which takes two or three round trips.
+/// The size to which a budget grows, as a multiple of the congestion window. Data that follows a
+/// lost packet stays in the budget until the packet has been retransmitted, which takes two or
+/// three round trips.
 #[doc(hidden)]
 pub const BUDGET_CONGESTION_WINDOWS: usize = 4;
 
-/// The round-trip time from which budgets grow (10 ms). On a shorter path, the initial Snapshot
-/// budget already allows more than 3 Gbit/s.
+/// The minimum round-trip time at which budgets grow (10 ms). On a shorter path, the initial
+/// Snapshot budget already allows more than 3 Gbit/s.
 #[doc(hidden)]
 pub const BUDGET_GROWTH_RTT_MIN: Duration = Duration::from_millis(10);
 
@@ -437,7 +440,8 @@ pub const DIAL_TARGETS_MAX: usize = 32;
 /// a later dial uses its result.
 pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
-/// The first pause in the batching of a link that has [lost its batches](crate::Event::BatchesLost).
+/// How long a link stops batching datagrams the first time that its
+/// [batched packets are lost](crate::Event::BatchesLost).
 pub(crate) const BATCH_PAUSE_MIN: Duration = Duration::from_secs(10);
 
 /// The delay before redialling a peer that sent a fatal close code.

@@ -1,5 +1,5 @@
-//! Tracks the lowest protocol version and the lowest application release in the cluster, and keeps
-//! out the peers below the protocol version that the cluster requires.
+//! Tracks the lowest protocol version and the lowest application release in the cluster, and
+//! rejects peers whose protocol version is lower than the cluster requires.
 
 use std::mem;
 use std::sync::Arc;
@@ -46,11 +46,13 @@ impl LocalNode {
         }
     }
 
-    /// Raises the protocol version that peers need, and closes the connections that are below it.
+    /// Raises the minimum protocol version for peers, and closes the connections that use a lower
+    /// version.
     pub(crate) fn require_version(self: &Arc<Self>, version: u16) {
         let version = version.min(self.versions.max());
         self.required_version.fetch_max(version, Ordering::AcqRel);
-        // A connection that is adopted after `adopted` has returned is checked against the new value.
+        // This loop misses connections that are adopted after `adopted()` returns, but adoption
+        // itself checks those against the new minimum.
         for link in self.peers().iter().flat_map(|peer| peer.state.adopted()) {
             if let Err(refusal) = self.check_version(link.handshake.version) {
                 link.report_eviction(refusal.code, refusal.detail);

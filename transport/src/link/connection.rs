@@ -39,7 +39,7 @@ use crate::link::quic::ending::{FAULT_BYTES_MAX, close_code, describe};
 use crate::link::stats::Counters;
 use crate::lock::lock;
 
-/// The first protocol version in which a node that stops names its fault.
+/// The first protocol version in which a stopping node tells its peers which fault made it stop.
 const FAULTS_SINCE: u16 = 9;
 
 /// A connection that has passed admission.
@@ -54,9 +54,10 @@ pub(crate) struct Connection {
     pub(crate) append_growth: Growth,
     pub(crate) append_turns: Turns,
     pub(crate) append_streams: Arc<Semaphore>,
-    /// Limits the total size of the append requests in flight that span frames.
+    /// Limits the total size of the outgoing append requests in flight that are larger than a
+    /// frame.
     pub(crate) large_budget: Budget,
-    /// Holds the peer to the same limit. Each permit is one byte.
+    /// Applies the limit of `large_budget` to incoming requests. Each permit is one byte.
     pub(crate) large_received: Arc<Semaphore>,
     pub(crate) call_budget: Budget,
     /// Limits the bytes of large replies in flight to the peer. This budget is separate from the
@@ -191,8 +192,8 @@ impl Connection {
 
     // --- Streams ---------------------------------------------------------------------------------
 
-    /// Returns whether this node has more than [`APPEND_STREAMS_FEW`] append streams open, which
-    /// could crowd out its calls and responses.
+    /// Returns whether this node has more than [`APPEND_STREAMS_FEW`] append streams open. That
+    /// many streams could leave too little bandwidth for its calls and responses.
     pub(crate) fn has_many_append_streams(&self) -> bool {
         APPEND_STREAMS_MAX - self.append_streams.available_permits() > APPEND_STREAMS_FEW
     }
@@ -355,7 +356,8 @@ impl Connection {
         self.close_with_text(code, b"");
     }
 
-    /// Closes the connection because this node stops, and names the fault if there is one.
+    /// Closes the connection because this node is stopping. If a fault caused the stop, its
+    /// description is sent as the close reason.
     pub(crate) fn close_for_shutdown(&self) {
         // Protocol rule C4: only an admitted peer learns the details.
         let text: &[u8] = match self.peer.local.fault.get() {

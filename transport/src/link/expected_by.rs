@@ -9,10 +9,11 @@ use tokio::time::Instant;
 
 use crate::lock::lock;
 
-/// The maximum number of nodes that are remembered. Applications only need to tell one from several.
+/// The maximum number of nodes that are remembered. Applications only need to know whether one node
+/// or several have dialled.
 const NODES_MAX: usize = 16;
 
-/// The dials that named this node, but carried the ID of another cluster.
+/// The incoming dials that were addressed to this node's ID, but carried the ID of another cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ExpectedBy {
     /// The cluster ID in the latest such dial.

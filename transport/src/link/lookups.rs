@@ -1,7 +1,8 @@
-//! Resolves a peer's names, and keeps a lookup running that takes longer than a dial waits for it.
+//! Resolves a peer's names. A lookup that takes longer than a dial can wait continues in the
+//! background.
 //!
-//! If the first name server is down, every lookup takes several seconds. Starting again with each dial
-//! would then never give a result, and would occupy more and more threads.
+//! If the first name server is down, every lookup takes several seconds. Restarting the lookup for
+//! each dial would then never give a result, and would occupy more and more threads.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ use crate::limits::RESOLVE_LIMIT;
 use crate::link::node::LocalNode;
 use crate::lock::lock;
 
-/// The time after which a lookup is abandoned. glibc needs at most half of it with its default settings.
+/// The time after which a lookup is abandoned. With its default settings, glibc needs at most half
+/// of this time.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(60);
 
 /// The socket addresses of a name, or the reason why there are none.

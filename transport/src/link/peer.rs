@@ -109,7 +109,8 @@ impl Peer {
         let (mut sender, mut receiver) = self.append_stream(group, method, stall_limit);
         if let Err(error) = sender.send(body).await {
             drop(sender);
-            // A peer that refuses a request early also makes the write fail, and its refusal says more.
+            // A peer that refuses a request early also makes the write fail. Return the refusal,
+            // because it is more informative than the write error.
             if matches!(error, CallError::Cut { .. })
                 && let Some(Err(refused @ CallError::Refused { .. })) = receiver.next().await
             {
@@ -304,7 +305,8 @@ impl Peer {
         }
     }
 
-    /// Returns whether either node has failed to decode an entry of the other on the current link.
+    /// Returns whether either node has failed to decode an entry that the other node sent on the
+    /// current link.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn has_undecodable_entry(&self) -> bool {
         lock(&self.state.history).undecodable.is_some()
@@ -399,7 +401,7 @@ impl Peer {
         }
     }
 
-    /// Returns the number of the TLS alert (RFC 8446, section 6) because of which the link is
+    /// Returns the number of the TLS alert (RFC 8446, section 6) that caused the link to be
     /// [down](super::LinkState::Down), if any. Alerts are not authenticated. This method is for
     /// Quicraft's other crates.
     #[doc(hidden)]

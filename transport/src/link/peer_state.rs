@@ -86,7 +86,8 @@ pub(crate) struct History {
     pub(crate) address: Option<SocketAddr>,
     /// The address at which the peer last authenticated.
     pub(crate) authenticated_address: Option<SocketAddr>,
-    /// An address at which another node has a link to the peer, until the next dial has tried it.
+    /// An address at which another node has a link to the peer. The next dial tries it and clears
+    /// this field.
     pub(crate) suggested: Option<SocketAddr>,
     /// The release of the peer's application, as reported on the last link.
     pub(crate) release: Option<u64>,
@@ -261,7 +262,8 @@ impl Peer {
             return Ok(link);
         }
 
-        // `roster_loop` may lag behind an application that inserts a peer and calls it immediately.
+        // Check the roster here, because `roster_loop` may not have run yet if the application
+        // inserts a peer and calls it immediately.
         let barred = *lock(&self.state.machine).state() == ConnectionState::Barred;
         if barred && self.local.is_member(self.id()) {
             self.update_standing();

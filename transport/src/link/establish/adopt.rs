@@ -103,7 +103,8 @@ pub(crate) fn adopt(
         (is_link, actions)
     };
 
-    // Fail pending calls when the connection ends or the node stops, even if the task never ran.
+    // This guard fails the pending calls when the connection ends or the node stops, even if the
+    // `watch_end` task never ran.
     let ended = Arc::clone(&link);
     let end_calls = Finally(move || {
         ended.control.pending.end(LINK_ENDED);
@@ -173,7 +174,8 @@ fn make_live(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionActi
     history.address = Some(address);
     history.authenticated_address = Some(address);
     history.release = Some(link.handshake.release);
-    // The node that could not decode an entry may have been upgraded.
+    // Forget any decoding failure, because the node that could not decode the entry may have been
+    // upgraded.
     history.undecodable = None;
 }
 
@@ -198,7 +200,8 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
     local.spawn(accept_streams(link));
 }
 
-/// Makes a connection send single datagrams for a while whenever it loses its batches.
+/// Temporarily stops a connection from batching datagrams whenever most of its batched packets are
+/// being lost.
 async fn watch_batches(link: &Connection) {
     let local = &link.peer.local;
     let mut before = Traffic::default();

@@ -175,8 +175,8 @@ async fn dial_one(
     first: Option<&PeerAddress>,
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
-    // After a power cut, every node dials every other. The permits keep this within what a node
-    // accepts.
+    // After a power cut, every node dials every other. Limit the concurrent dials, so that the
+    // handshakes stay within the number that a node accepts.
     let _permit = local
         .dials
         .acquire()
@@ -206,8 +206,8 @@ async fn dial_one(
         let unadmitted = Unadmitted::new(quic.clone(), started)?;
         dial_side(peer, unadmitted, generation).await
     };
-    // Each message has its own timeout. This one bounds the total of the three messages, and of one
-    // liveness probe by each side.
+    // Each message has its own timeout. This overall timeout allows for all three messages, plus
+    // one liveness probe by each side.
     let limit = local.config.message_limit() * 3 + PROBE_LIMIT_MAX * 2;
     match timeout(limit, handshake).await {
         Ok(result) => result,

@@ -16,8 +16,9 @@ use crate::link::quic::fallback::marks_dial;
 use crate::lock::lock;
 
 impl Peer {
-    /// Makes the next dial try `address` first, because another node has a link to the peer there. The
-    /// handshake decides whether that is true. This method is for Quicraft's other crates.
+    /// Makes the next dial try `address` first, because another node has a link to the peer there.
+    /// The handshake verifies that the node at that address is the peer. This method is for
+    /// Quicraft's other crates.
     #[doc(hidden)]
     pub fn suggest_address(&self, address: SocketAddr) {
         lock(&self.state.history).suggested = Some(address);
@@ -26,8 +27,8 @@ impl Peer {
     /// Returns whether one of `addresses` leads to this peer, or `None` if there is no link. This method is
     /// for Quicraft's other crates.
     ///
-    /// Unless the link already uses one of the addresses, this makes a TLS handshake with each. The link is
-    /// not affected.
+    /// Unless the link already uses one of the addresses, this method tries a TLS handshake with
+    /// each address. The link is not affected.
     ///
     /// # Cancel safety
     ///
@@ -52,7 +53,8 @@ impl Peer {
             }
         }
 
-        // A peer that has stopped in the meantime says nothing about its address.
+        // If the peer stopped during the check, the failed handshakes do not prove that the
+        // addresses are wrong.
         if !self.is_linked() {
             return None;
         }

@@ -45,7 +45,7 @@ pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {
     }
 }
 
-/// A warning that a part of the credentials is near its end.
+/// A warning that a part of the credentials is about to expire.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ExpiryWarning {
     part: CredentialPart,
@@ -128,15 +128,15 @@ fn report_crl(local: &LocalNode, reported: &mut Option<CrlDue>) {
     }
 }
 
-/// Logs a warning if this node's certificate or CA is near its end, and again each time that the time
-/// left has halved. `warned` holds the warnings that were due at the previous call.
+/// Logs a warning if this node's certificate or CA is about to expire, and again each time that the
+/// time left has halved. `warned` holds the warnings that were due at the previous call.
 fn warn_of_expiry(local: &LocalNode, warned: &mut Vec<ExpiryWarning>) {
     let node = local.node.get();
     let now = local.credentials.now().as_secs();
     let earlier = std::mem::take(warned);
 
     for expiry in local.credentials.current().expiries() {
-        // A CRL has an event of its own.
+        // Skip CRLs, because `report_crl` raises an event for them.
         if expiry.part == CredentialPart::Crl || now < expiry.warns_from {
             continue;
         }

@@ -29,7 +29,7 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
             evict(&peer);
             let entry = local.roster.get(peer.id());
             let before = entries.insert(peer.id(), entry.clone());
-            // An unreachable peer may be reachable with its new entry.
+            // Report a changed roster entry, because it may make an unreachable peer reachable.
             if before.is_some_and(|before| before != entry) {
                 peer.feed(ConnectionEvent::Changed);
             }
@@ -56,7 +56,8 @@ fn evict(peer: &Peer) {
         }
     }
 
-    // This closes all connections of a barred peer. The loop below closes those with the wrong key.
+    // If the roster no longer admits the peer, this closes all of its connections. The loop below
+    // also closes the connections whose certificate has the wrong key.
     peer.update_standing();
     for (link, code) in evicted {
         link.close(code);

@@ -8,7 +8,7 @@
 //! The budgets of all lanes fit in the send window and in the peer's receive window, as `limits.rs`
 //! asserts. Append acknowledgements do not count against any budget. Call replies of up to 4 KiB
 //! are also exempt, and total at most 4 MiB for 1,024 calls in flight. A body that is larger than
-//! the initial budget counts as the initial budget, so that it can still be sent.
+//! the initial budget is charged only the size of that budget, so that it can still be sent.
 //!
 //! The Append and Snapshot budgets grow with the path's capacity. Like TCP's buffers, they never
 //! shrink while the connection lasts.

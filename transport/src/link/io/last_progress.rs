@@ -35,7 +35,7 @@ impl LastProgress {
         self.last_ns.fetch_max(since, Ordering::AcqRel);
     }
 
-    /// Records progress at the current time, even if [`Self::record_in`] has recorded a later one.
+    /// Records progress at the current time, even if [`Self::record_in`] has recorded a later time.
     pub(crate) fn end_postponement(&self) {
         let since = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.last_ns.store(since, Ordering::Release);

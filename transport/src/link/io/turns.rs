@@ -1,9 +1,10 @@
-//! Gives the stream that small calls share a useful part of a saturated path.
+//! Ensures that the shared stream of small calls gets enough bandwidth on a saturated path.
 //!
 //! Streams of equal priority take turns packet by packet. Each group has its own append stream, but
-//! the small calls of all groups share one. Next to a hundred busy groups, they would get a hundredth
-//! of the path, and forwarded requests would time out. A permanently higher priority would let calls
-//! starve the log instead. The shared stream therefore goes first for half of the time (rule L1).
+//! the small calls of all groups share one. Competing with a hundred busy groups, those calls would
+//! get a hundredth of the bandwidth, and forwarded requests would time out. A permanently higher
+//! priority would let calls starve the log instead. The shared stream therefore has the higher
+//! priority for half of the time (rule L1).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,11 +14,12 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::frame::SHARED_CALLS_PRIORITY;
 
-/// The number of append streams up to which equal priorities leave enough for the calls.
+/// With at most this many append streams, calls get enough bandwidth without a higher priority.
 pub(crate) const APPEND_STREAMS_FEW: usize = 16;
 
-/// The length of a turn. quinn applies a new priority only after the stream's next packet, so a turn
-/// should be longer than one packet of every stream takes.
+/// The length of a turn, during which the stream's priority stays the same. quinn applies a new
+/// priority only after the stream's next packet, so a turn should last long enough for every stream
+/// to send one packet.
 const TURN: Duration = Duration::from_millis(100);
 
 /// The priority that quinn gives to a new stream.
@@ -32,7 +34,8 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Runs `future`. Meanwhile, `stream` goes first in every other turn if the link `is_crowded`.
+    /// Runs `future`. Meanwhile, if `is_crowded` returns `true`, the priority of `stream` is raised
+    /// for every other turn.
     ///
     /// This method is cancel safe if `future` is.
     pub(crate) async fn during<T>(

@@ -76,7 +76,8 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
     );
     let written = tokio::select! {
         written = writing => written,
-        // The connection owns the send queue, so waiting on an idle queue would leak both.
+        // Stop when the connection closes. Otherwise this task would wait forever on an idle send
+        // queue, and leak both the queue and the connection that owns it.
         _ = link.quic.closed() => return,
     };
 

@@ -15,8 +15,9 @@ use crate::link::io::call_slots::CallSlot;
 use crate::link::io::pending_calls::{BeginError, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
-/// Queues a call for sending, and waits for its response until the deadline. A call on the Call lane
-/// is `counted`: it has a slot, and a queue for the `Cancel` frame that is sent if it is dropped.
+/// Queues a call for sending, and waits for its response until the deadline. `counted` is set only
+/// on the Call lane. It holds the call's slot, and the queue to which a `Cancel` frame is added if
+/// the call is dropped.
 ///
 /// This is not an `async fn`, because the future of an `async fn` would reserve space for three
 /// copies of the frame.

@@ -130,9 +130,10 @@ pub(crate) enum QuicSetupError {
 /// calls need up to a third more CPU time.
 pub(super) const UNACKNOWLEDGED_PACKETS_MAX: u32 = 10;
 
-/// The number of later packets whose acknowledgement marks a packet as lost. It is so high that
-/// only time decides: a packet is lost if it is an eighth of a round trip late. With quinn's
-/// default of 3, a packet that is 3 ms late counts as lost at any rate above 12 Mbit/s.
+/// The number of later packets whose acknowledgement marks a packet as lost. The value is so high
+/// that only the time threshold applies: a packet counts as lost if it is an eighth of a round trip
+/// late. With quinn's default of 3, a packet that is 3 ms late counts as lost at any rate above 12
+/// Mbit/s.
 const REORDERED_PACKETS_MAX: u32 = u32::MAX;
 
 fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConfig> {

@@ -82,7 +82,7 @@ struct Slot {
     waker: Option<Waker>,
     /// The call's outcome, until the caller collects it.
     outcome: Option<Outcome>,
-    /// The call's part of the Call lane, until the call has an outcome.
+    /// Counts the call towards the Call lane's limits. It is released once the call has an outcome.
     lane_slot: Option<CallSlot>,
 }
 

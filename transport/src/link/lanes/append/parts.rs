@@ -1,9 +1,9 @@
 //! Append requests that are too large for one frame (protocol rule L13).
 //!
-//! Such a request is sent as small `Part` frames, and ends with a `Call` frame. The parts take
-//! [turns](Turns) in the lane's budget, and each returns its share once the peer has read it, so other
-//! groups never wait for the whole request. A second budget limits the requests that the peer has to hold
-//! in memory.
+//! Such a request is sent as small `Part` frames, and ends with a `Call` frame. The request
+//! acquires the lane's budget for only a few parts at a time (a [turn](Turns)), and each part
+//! releases its share once the peer has read it. Other groups therefore never wait for the whole
+//! request. A second budget limits the requests that the peer has to hold in memory.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -25,14 +25,16 @@ pub(super) fn extra_time(size: usize, stall_limit: Duration) -> Duration {
     stall_limit.saturating_mul(frames)
 }
 
-/// How long the size of another request determines that of a turn.
+/// How long the size of the latest competing request is used as the size of a turn.
 const TURN_MEMORY: Duration = Duration::from_secs(5);
 
-/// Decides how many parts a large request sends for each wait in the queue of the lane's budget.
+/// Decides how many parts a large request sends in one turn. A request gets one turn each time that
+/// it reaches the front of the queue for the lane's budget.
 ///
-/// The queue serves requests in order, whatever their size. One part for each turn delays small requests
-/// least, but among requests of several megabytes it would be a tiny share of the link. A turn is
-/// therefore as large as the requests that it competes with.
+/// The queue serves requests in order, whatever their size. Sending one part per turn would delay
+/// small requests the least. However, the large request would then get a tiny share of the link
+/// when it competes with requests of several megabytes. A turn is therefore as large as the
+/// requests that it competes with.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     /// The latest turn of a request that was sent in one frame, but is larger than a part.
@@ -121,7 +123,7 @@ impl SentParts {
     }
 }
 
-/// The parts of one request that have arrived. Memory is allocated only as they do.
+/// The parts of one request that have arrived. Memory is allocated only as the parts arrive.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedParts {
     body: BytesMut,
@@ -137,7 +139,8 @@ impl ReceivedParts {
     /// Appends `part`, and counts it in `limit`, which all streams of the link share.
     pub(super) fn push(&mut self, part: &[u8], limit: &Arc<Semaphore>) -> Result<(), Refusal> {
         let bytes = u32::try_from(part.len()).unwrap_or(u32::MAX);
-        // A correct peer gets here only if it has just abandoned another stream, so it may retry.
+        // A correct peer exceeds the limit only if it has just abandoned another stream. Refuse
+        // with `Busy`, so that the peer may retry.
         let Ok(permit) = Arc::clone(limit).try_acquire_many_owned(bytes) else {
             let text = "the large requests on this link exceed replicated_entry_bytes_max";
             return Err(Refusal::new(RefusalCode::Busy, text));

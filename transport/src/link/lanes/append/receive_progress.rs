@@ -1,8 +1,9 @@
 //! Decides when to report progress to the sender while a large append request arrives in pieces.
 //!
 //! quinn does not expose per-stream delivery progress to a sender, so the receiver reports it. A
-//! request that arrives quickly is never reported, because its response is enough. Only a `Part` frame
-//! is reported immediately, because the sender needs its budget for the next one.
+//! request that arrives quickly is never reported, because its response is enough. Only a `Part`
+//! frame is reported immediately, because the report releases the byte budget that the sender needs
+//! for the next part.
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -113,7 +114,7 @@ impl Reports {
     }
 
     /// Waits for a complete `Part` frame that has not been reported. Never returns if the reader is
-    /// gone without leaving one.
+    /// gone and no such frame remains.
     async fn wait_for_part(&mut self) {
         let reported = self.reported;
         let has_new_part = |arrived: &Arrived| arrived.part_end > reported;

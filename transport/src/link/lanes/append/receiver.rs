@@ -46,9 +46,10 @@ struct Opened {
 /// The state that the reader of the requests shares with the writer of the responses.
 #[derive(Default)]
 struct Shared {
-    /// The error from an invalid frame that has ended the requests.
+    /// The error from an invalid frame, if such a frame ended the stream of requests.
     unreadable: OnceLock<FrameError>,
-    /// The response to a request that has ended the requests without reaching the service.
+    /// The refusal for a request that was rejected before it reached the service. Such a rejection
+    /// ends the stream of requests.
     refusal: OnceLock<Refusal>,
     /// The unanswered requests that were larger than a frame.
     large: Mutex<VecDeque<LargeRequest>>,
@@ -66,7 +67,7 @@ enum AfterWrite<'a> {
     Continue,
     /// Finish the stream, because the service has ended its responses or has refused a request.
     Finish,
-    /// Report the invalid frame that has ended the requests.
+    /// Report the invalid frame that ended the stream of requests.
     Report(&'a FrameError),
 }
 

@@ -99,7 +99,7 @@ struct Ticket {
     bytes: HeldBytes,
 }
 
-/// The bytes that a request in flight holds.
+/// The shares of the byte budgets that a request in flight holds.
 #[derive(Debug)]
 enum HeldBytes {
     Frame { _shares: Shares },
@@ -209,8 +209,8 @@ pub(crate) fn append_stream(
 
 impl AppendStreamSender {
     /// Sends one request. If too many requests or bytes are in flight, this first waits for earlier
-    /// requests to complete. A request may have up to [`Peer::request_bytes_max`] bytes. If it is larger
-    /// than a frame, it is sent in several.
+    /// requests to complete. A request may have up to [`Peer::request_bytes_max`] bytes. If it is
+    /// larger than a frame, it is split into several frames.
     ///
     /// If earlier requests are in flight, poll the [`AppendStreamReceiver`] concurrently, because a
     /// request completes only when its response is read. For a single request, use
@@ -267,12 +267,14 @@ impl AppendStreamSender {
 
     /// Sends a request that is larger than a frame.
     ///
-    /// Protocol rule L13: the request is the only one in flight on its stream. The peer does not read
-    /// while it stores a large request, so the next one would hold the lane's budget for that long.
+    /// Protocol rule L13: the request is the only one in flight on its stream. The peer does not
+    /// read while it stores a large request, so a following request would hold its share of the
+    /// lane's budget for all of that time.
     ///
-    /// The request gets a new QUIC stream, whose receiving half stays here until all parts have been
-    /// written. The parts therefore do not depend on the receiver being polled, and the wait for the
-    /// response does not include the waits for the lane.
+    /// The request gets a new QUIC stream, and this method reads the progress reports on that
+    /// stream until all parts have been written. Sending the parts therefore does not depend on the
+    /// `AppendStreamReceiver` being polled, and the timeout for the response does not include the
+    /// waits for the lane's budget.
     async fn send_parts(
         &mut self,
         body: Bytes,
@@ -296,7 +298,8 @@ impl AppendStreamSender {
             written = self.write_parts(&mut open, &parts, body, turn) => written,
         };
 
-        // A peer that refuses the request also makes the write fail. The receiver then finds the refusal.
+        // Pass the stream to the receiver even if the write failed. If the write failed because the
+        // peer refused the request, the receiver can then read the refusal.
         let bytes = HeldBytes::Parts(Box::new(parts));
         self.expect_response(slot, bytes, in_flight, Some(responses))?;
         written?;
@@ -304,13 +307,15 @@ impl AppendStreamSender {
         Ok(())
     }
 
-    /// Waits for the budgets of the next parts of a request that has `bytes_left` bytes left.
+    /// Acquires the byte budget for the next turn of a large request that has `bytes_left` bytes
+    /// left to send.
     async fn take_turn(&self, link: &Connection, bytes_left: usize) -> Result<Shares, CallError> {
         let parts = link.append_turns.parts(part_bytes(link), bytes_left);
         self.budget(link, parts * part_bytes(link)).await
     }
 
-    /// Writes all frames of a large request. `turn` has the budgets of its first parts.
+    /// Writes all frames of a large request. `turn` holds the byte budget that was acquired for its
+    /// first parts.
     async fn write_parts(
         &self,
         open: &mut OpenStream,
@@ -341,7 +346,8 @@ impl AppendStreamSender {
         self.write(open, frame).await
     }
 
-    /// Releases the `parts` that the peer has read, until the stream fails.
+    /// Reads the peer's progress reports until the stream fails, and releases the budget of the
+    /// `parts` that the peer has read.
     ///
     /// This method is cancel safe.
     async fn follow_parts(

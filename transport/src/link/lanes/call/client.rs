@@ -5,8 +5,9 @@
 //! stream from a pool, so that it does not delay other calls. Large calls always leave part of the
 //! lane's byte budget for small calls. The same server code handles both kinds of stream.
 //!
-//! A caller that stops polling must not keep its part of the lane. The slot of a small call therefore
-//! belongs to the table of pending calls, and any other call runs on a task of its own.
+//! A caller that stops polling must not keep its call's slot and byte budget. The slot of a small
+//! call therefore belongs to the table of pending calls, and any other call runs on a task of its
+//! own.
 
 use std::sync::Arc;
 

@@ -184,8 +184,8 @@ impl<'a> ServedCalls<'a> {
                 yield_now().await;
             }
 
-            // A complete frame is only waiting for a permit, and its deadline is enforced on the
-            // handler.
+            // Enforce the deadline here only for a large call that is still arriving. A complete
+            // frame is only waiting for a permit, and its deadline is enforced on the handler.
             let large_call = match self.begun {
                 Some(begun) if frames.is_empty() && is_large(&begun.header) => Some(begun),
                 _ => None,

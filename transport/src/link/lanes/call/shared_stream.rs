@@ -64,7 +64,8 @@ pub(crate) async fn share_loop(link: Arc<Connection>) {
     };
     tokio::select! {
         () = streams => {}
-        // The connection owns the send queue, so waiting on an idle queue would leak both.
+        // Stop when the connection closes. Otherwise this task would wait forever on an idle send
+        // queue, and leak both the queue and the connection that owns it.
         _ = link.quic.closed() => {}
     }
 }

@@ -62,7 +62,7 @@ struct UnstoredChunk {
 
 impl Flow {
     fn new(length: u64, budget: Budget) -> Self {
-        // An empty transfer waits for its response from the start.
+        // An empty transfer has no data to send, so start its stall timeout immediately.
         let since = if length == 0 {
             Some(Instant::now())
         } else {

@@ -19,8 +19,8 @@ const UNPACED_WINDOW: u64 = 1 << 32;
 /// The minimum time without a sent packet after which one packet may exceed the window.
 const SILENCE_MIN: Duration = Duration::from_millis(2);
 
-/// The silence must also last as long as the path takes to carry this many packets, so that the
-/// extra packets cannot build a queue.
+/// Before a packet may exceed the window, the sender must also have been silent for as long as the
+/// path takes to carry this many packets. This keeps the extra packets from building a queue.
 const SILENCE_PACKETS: u64 = 4;
 
 /// The maximum number of packets that may exceed the window between two acknowledgements.
@@ -113,7 +113,8 @@ impl Controller for Adaptive {
         if let Some((sent, bytes)) = self.acknowledged.take() {
             let ack = Ack {
                 // quinn reads the clock once for a batch of datagrams. If its thread is preempted,
-                // `now` is older than the acknowledgement, which would falsify the base round trip.
+                // `now` is earlier than the acknowledgement's arrival. Read the clock again, so
+                // that the base round-trip time is not underestimated.
                 now: now.max(tokio::time::Instant::now().into_std()),
                 sent,
                 bytes,

@@ -5,9 +5,10 @@
 
 use std::time::Instant;
 
-/// The factor by which a loss reduces the window. RFC 9438 uses 0.7, but a link also gives way to
-/// other senders whenever it drains the queue. With 0.7, it gets only about a third of a simulated
-/// path that it shares with one TCP flow. With 0.8, it leaves Linux's TCP only about a quarter.
+/// The factor by which a loss reduces the window. RFC 9438 uses 0.7, but a link also loses
+/// bandwidth to other senders whenever it drains its packets from the queue. With 0.7, the link
+/// gets only about a third of a simulated path that it shares with one TCP flow. With 0.8, it
+/// leaves Linux's TCP only about a quarter.
 const BETA: f64 = 0.75;
 
 /// The scale of the cubic function, in packets per second cubed (RFC 9438, 5.1).

@@ -4,7 +4,7 @@
 //! millisecond late, and much later on a busy CPU, so the sender may never fill its window. The low
 //! delivery rate would then be mistaken for the path's bandwidth.
 
-/// The unit of a gain is the congestion window divided by this value.
+/// The gain that leaves the window unchanged. A gain is a percentage of the congestion window.
 const UNIT: u64 = 100;
 
 /// The normal gain. quinn paces at 5/4 of a window per round trip, so without this reduction a burst
@@ -56,8 +56,9 @@ impl PacingGain {
             Limit::Pacing { used, window } => {
                 self.starved_rounds = self.starved_rounds.saturating_add(1);
                 if self.starved_rounds >= STARVED_ROUNDS_MIN {
-                    // Make up for most of the shortfall, and begin with a small step. The pace can
-                    // rise by more than the gain does, and would then overrun the path.
+                    // Raise the gain enough to cover most of the shortfall, but keep the first step
+                    // small. The sending rate can rise by more than the gain does, so a large step
+                    // could overload the path.
                     let wanted_bytes = window / 10 * 9;
                     let needed = wanted_bytes.saturating_mul(self.gain) / used.max(1);
                     let step_limit = if self.gain < UNIT {

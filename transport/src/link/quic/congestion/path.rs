@@ -25,8 +25,9 @@ const QUEUE_UNPACED: Duration = Duration::from_micros(500);
 /// for example 3 ms on a 100 ms path.
 const QUEUE_DIVISOR: u32 = 32;
 
-/// The most that a burst of packets adds to the target, which is its duration at 20 Mbit/s. A lower
-/// delivery rate may be a small share of a fast path, on which bursts take no time.
+/// The most that a burst of packets adds to the target for the queueing delay. The value is the
+/// duration of a burst at 20 Mbit/s. It is capped because a lower delivery rate may only mean that
+/// the link has a small share of a fast path, on which bursts take almost no time.
 const BURST_MAX: Duration = Duration::from_millis(6);
 
 /// The measurements of one round, which lasts one round trip and at least 10 ms.
@@ -150,7 +151,7 @@ impl Path {
     /// Returns the delay that jitter typically adds to the base round-trip time.
     pub(super) fn jitter(&self) -> Duration {
         // A queue that grows or drains also spreads the samples, but only jitter does so in every
-        // round. The factor makes up for using the lowest value.
+        // round. So use the lowest spread, and double it to compensate for that low estimate.
         let lowest = self.spreads.into_iter().flatten().min();
         lowest.unwrap_or_default() * 2
     }

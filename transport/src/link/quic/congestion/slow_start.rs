@@ -11,7 +11,8 @@ use super::window::Ack;
 const DOUBLING_WINDOW_MAX: u64 = 4 << 20;
 
 /// The number of consecutive delayed acknowledgements that end slow start. They must also be spread
-/// over some time, because a thread that had to wait for a CPU handles several late ones together.
+/// over some time, because a thread that had to wait for a CPU handles several delayed
+/// acknowledgements together.
 const LATE_ACKS_MIN: u32 = 8;
 
 /// The factor by which growth is slowed while a queue is suspected.
@@ -75,8 +76,9 @@ impl SlowStart {
 
     /// Grows the window by the acknowledged bytes, if the sender needs more room.
     ///
-    /// Confirming a queue takes long enough to overflow it. From the first sign of a queue, the
-    /// window therefore stays close to the bytes in flight, as in HyStart++ (RFC 9406).
+    /// If the window kept growing while a queue is being confirmed, the queue could overflow. From
+    /// the first sign of a queue, the window therefore stays close to the bytes in flight, as in
+    /// HyStart++ (RFC 9406).
     pub(super) fn grow(&mut self, path: &Path, ack: Ack) {
         // Without this bound, the window would reach three times the capacity before the first
         // delayed acknowledgement arrives.
