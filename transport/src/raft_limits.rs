@@ -128,7 +128,8 @@ pub const APPEND_STALL_ROUND_TRIPS: u32 = 4;
 pub const APPEND_HOLD_LIMIT: Duration = Duration::from_secs(5);
 
 /// The longest time for which a leader holds back a commit update (a request without entries), so
-/// that the commit index can be sent with the next entries. It counts from the last request.
+/// that the commit index can be sent with the next entries. The time is measured from the last
+/// request.
 ///
 /// A commit update costs almost as much as an append. The follower chooses the delay, and allows
 /// one only under load (see [`APPEND_LOAD_REQUESTS`]). 100 ms covers the time between two writes to

@@ -465,7 +465,8 @@ impl Listed {
             }
         }
 
-        // Evict the oldest fallback that was not mentioned just now, or else the first surplus one.
+        // While the list is too long, evict the oldest fallback that is not in `addresses`. If
+        // there is no such fallback, evict the first address beyond the capacity.
         let capacity = ADDRESSES_MAX.min(self.explicit + REMEMBERED_MAX);
         while known.len() > capacity {
             let oldest = known

@@ -67,8 +67,9 @@ pub type SessionReplies = AppendStreamReplies;
 /// # Cancel safety
 ///
 /// A returned future or stream is dropped when the caller cancels the call or resets its stream,
-/// when the deadline passes, and when the link is lost. Those of an append stream or a snapshot transfer
-/// are also dropped together with the service's [`Registration`](crate::Registration).
+/// when the deadline passes, and when the link is lost. For an append stream or a snapshot
+/// transfer, it is also dropped when the service's [`Registration`](crate::Registration) is
+/// dropped.
 pub trait Service: Send + Sync + 'static {
     /// Handles one call on the Control or Call lane.
     ///

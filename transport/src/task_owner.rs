@@ -1,7 +1,8 @@
 //! Notices when one of a node's background tasks panics.
 //!
-//! A task that has died leaves part of the node's work undone, and may have left its shared state half
-//! changed. It is therefore not started again. The node reports the failure, so that it is restarted.
+//! A task that has died leaves part of the node's work undone, and may have left its shared state
+//! half changed. The task is therefore not started again. Instead, the node reports the failure, so
+//! that the whole node can be restarted.
 
 use std::any::{Any, type_name};
 use std::cell::Cell;
@@ -49,7 +50,8 @@ struct Shared {
     runtime: Handle,
     /// The first failure. Later ones are usually its consequences.
     failure: OnceLock<TaskFailure>,
-    /// The means to make each running task panic, if a test has asked for that.
+    /// One trigger for each running task, with which a test can make that task panic. This is
+    /// `None` unless `enable_drills` has been called.
     drills: Option<Mutex<Vec<Drill>>>,
 }
 

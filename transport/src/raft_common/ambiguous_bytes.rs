@@ -1,11 +1,13 @@
 //! Protects a follower from a leader that writes lists of `u8` as byte strings (protocol rule R19).
 //!
-//! Quicraft 0.1.5, which uses protocol version 8, does so until an entry has been refused on the link. The
-//! follower cannot tell such a list from a real byte string, and its types may read the two differently.
-//! If they do, the follower refuses the entry. From then on, a byte string on that link is a real one.
+//! Quicraft 0.1.5, which uses protocol version 8, writes lists that way until an entry has been
+//! refused on the link. The follower cannot tell such a list from a real byte string, and the
+//! application's types may decode the two differently. If they do, the follower refuses the entry.
+//! The refusal makes the leader write lists as arrays on that link, so later byte strings are real.
 //!
-//! Each group waits for a refusal of its own, because its requests may have been encoded before the
-//! leader received the refusal of another group. This module can go together with protocol version 8.
+//! Each group keeps checking byte strings until it has refused an entry itself, because its
+//! requests may have been encoded before the leader received another group's refusal. This module
+//! can be removed once protocol version 8 is no longer supported.
 
 use std::sync::Mutex;
 
@@ -55,8 +57,8 @@ impl EntryRefusals {
         latest.is_some() && latest == self.link(context)
     }
 
-    /// Records that `refusal` is sent as the response to an append. A refusal that is dropped, because
-    /// an earlier response has ended the stream, must not be recorded.
+    /// Records that `refusal` is sent as the response to an append. Do not call this for a refusal
+    /// that is never sent because an earlier response has ended the stream.
     pub(crate) fn record(&self, context: &CallContext, refusal: &Refusal) {
         if has_ambiguous_bytes(context.version) && refusal.code == RefusalCode::Undecodable {
             let link = self.link(context);

@@ -60,7 +60,8 @@ impl<I, N, S> Clients<I, N, S> {
         };
         let ends = Ends {
             route,
-            // If the mapping lacks this node, the ID only appears in the text of timeout errors.
+            // If the mapping lacks this node, use the target's ID as a placeholder. In that
+            // case, `own` only appears in the text of timeout errors.
             own: self.ids.try_raft(own).unwrap_or_else(|| target.clone()),
             target,
         };
@@ -127,7 +128,7 @@ pub(crate) struct Client<I, S> {
     /// Keeps the link to the peer open for as long as this client exists.
     _need: Option<LinkNeed>,
     pub(crate) snapshots: Arc<S>,
-    /// The entries that any client of this `Raft` has verified.
+    /// The entries whose encoding has been verified. All clients of this `Raft` share this record.
     pub(crate) verified: Arc<Verified>,
 }
 

@@ -38,15 +38,16 @@ impl CommandLimit {
 }
 
 impl TransportHandle {
-    /// Checks that `command` can be replicated, and stored in the log of `quicraft-storage`. Call this
-    /// before openraft's `client_write`, because an entry that is too large, or that no encoding
-    /// preserves, stops its group.
+    /// Checks that `command` can be replicated, and stored in the log of `quicraft-storage`. Call
+    /// this before openraft's `client_write`, because an entry stops its group if it is too large
+    /// or does not round-trip through any encoding.
     ///
     /// The limit is the smallest [`replicated_entry_bytes_max`] of this node and the peers to which it has
     /// a link. It is about 8 MiB while a peer uses a protocol version below 8.
     ///
-    /// A command above the limit is only measured, which allocates no memory. Any other command is
-    /// encoded and decoded as for replication, which takes a few milliseconds per MiB.
+    /// A command above the limit is refused after its size has been computed, which allocates no
+    /// memory. Any other command is encoded and decoded as for replication, which takes a few
+    /// milliseconds per MiB.
     ///
     /// # Errors
     ///

@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::host_value::size_up_to;
 use crate::task::spawn_blocking;
 
-/// The size in bytes above which a request is worth a switch of threads. Most types need about a
-/// millisecond for this much.
+/// The size in bytes above which a request is encoded or decoded on the blocking pool. For most
+/// types, this many bytes take about a millisecond.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Returns whether `entries` are too large to be encoded on an async worker. Entries that cannot be

@@ -159,8 +159,9 @@ where
                     reason: "it is written only once that node is connected".to_owned(),
                 }));
             }
-            // Writing is expensive, so first check that the peer runs the group and needs the data.
-            // The length is not known yet, and no partial data is valid for a length of 0.
+            // Writing the snapshot is expensive, so first check that the peer runs the group and
+            // needs the data. The length is not known yet, and no partial data is valid for a
+            // length of 0.
             let length = 0;
             let response = self.request_offer(length, PartialData::Keep).await;
             if let SnapshotOfferReply::Applied(vote) = validate_offer(response, length)? {
@@ -223,8 +224,9 @@ where
         let _slot = self.client.handle.snapshot_slot().await;
         let mut hashing = pin!(hash_prefix(source, offer.offset, self.stall_limit));
         loop {
-            // Pause hashing until the response arrives, because an offer request that arrived after
-            // the transfer had started would end it.
+            // Hashing pauses while `check_still_offered` waits for its response. Otherwise that
+            // request could reach the peer after the transfer has started, and would end the
+            // transfer.
             match timeout(SNAPSHOT_OFFER_INTERVAL, &mut hashing).await {
                 Ok(Ok(hashed)) => return Ok(hashed?),
                 Ok(Err(_stalled)) => {

@@ -75,8 +75,8 @@ pub(crate) const fn verdict(purpose: Purpose, error: &CallError) -> Verdict {
         CallError::Unreachable { .. } | CallError::TooLarge { .. } => Verdict::Unreachable,
         CallError::Source { .. } => match purpose {
             Purpose::Snapshot => Verdict::LocalStorage,
-            // Only snapshots have a source. If another RPC had one, it would not be the Raft
-            // storage.
+            // Only snapshots are read from a source. For any other RPC, a source error would not
+            // mean that the Raft storage has failed.
             Purpose::Append | Purpose::Vote | Purpose::TransferLeader => Verdict::Unreachable,
         },
     }

@@ -35,10 +35,10 @@ const PORTABLE_SEEDS: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 
 /// Computes a hash of everything that `value` serializes, for a comparison with another process.
 ///
-/// The order of the elements counts in a slice, a `Vec`, a `VecDeque` and a `LinkedList`, but not
-/// in maps and other collections. The names of types do not count, and neither do struct fields
-/// that are zero, `false`, `None` or empty. Adding such a field therefore does not change the
-/// digest.
+/// The order of the elements affects the digest in a slice, a `Vec`, a `VecDeque` and a
+/// `LinkedList`, but not in maps and other collections. The digest ignores the names of types, and
+/// struct fields that are zero, `false`, `None` or empty. Adding such a field therefore does not
+/// change the digest.
 ///
 /// The digest is built from SipHash-1-3 with a fixed key. It detects accidental differences, but has
 /// only 64 bits, so it does not resist an attacker. It may change with the protocol version.
@@ -59,7 +59,7 @@ pub(super) fn digest_bytes(bytes: &[u8]) -> u64 {
     LocalDigester::new(levels_left).bytes(Kind::Bytes, bytes)
 }
 
-/// Returns whether the collection `C` is known to have an order that is part of its value. serde
+/// Returns whether the order of the elements is known to matter in the collection `C`. serde
 /// serializes a `HashSet` in the same way as a `Vec`, so only the type tells them apart.
 fn is_ordered<C>() -> bool {
     let ordered = [
@@ -189,8 +189,9 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
         (product as u64) ^ ((product >> 64) as u64)
     }
 
-    /// Hashes `bytes`. A portable digest needs this, because the multiplication in `mix` ignores one
-    /// value if the other equals a seed, and the portable seeds are not secret.
+    /// Hashes `bytes` with SipHash. Portable digests use this instead of the multiplication in
+    /// `mix`, because that multiplication ignores one value if the other equals a seed, and the
+    /// portable seeds are not secret.
     #[inline]
     fn sip_hash(self, bytes: &[u8]) -> u64 {
         SipHasher13::new_with_keys(self.seeds[0], self.seeds[1]).hash(bytes)
@@ -234,7 +235,8 @@ impl<const PORTABLE: bool> Digester<PORTABLE> {
         self.mix(hash ^ odd_word, partial_word)
     }
 
-    /// Returns the digest of a list of `u8`. Hashing them in blocks is many times faster than one by one.
+    /// Returns the digest of a list of `u8`. The bytes are hashed in blocks, which is many times
+    /// faster than hashing them one by one.
     #[inline]
     fn byte_list(self, mut bytes: impl Iterator<Item: Serialize>) -> Result<u64, Error> {
         let mut block = [0; 256];

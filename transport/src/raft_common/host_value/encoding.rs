@@ -62,8 +62,9 @@ impl Encoding {
     }
 
     /// Appends the encoding of `value` to `into`, and checks that it decodes to the same value.
-    /// `original` is the value's digest, and `input_max` is the most that the reader decodes. Returns the
-    /// encoded size and the decoded value. On failure, nothing is appended.
+    /// `original` is the value's digest, and `input_max` is the largest size in bytes that the
+    /// reader accepts. Returns the encoded size and the decoded value. On failure, nothing is
+    /// appended.
     pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
@@ -117,7 +118,7 @@ impl Encoding {
         }
     }
 
-    /// Decodes a value that occupies all of `bytes`, unless those are more than `limit`.
+    /// Decodes a value that occupies all of `bytes`. Fails if `bytes` is longer than `limit`.
     pub(super) fn decode<T: DeserializeOwned>(
         self,
         bytes: &[u8],

@@ -31,7 +31,8 @@ pub(super) enum EntryEncoding {
 }
 
 impl ValueEncoder {
-    /// Appends an entry, and returns its size like [`Self::encode`] and the encoding that preserves it.
+    /// Appends an entry in an encoding that preserves it. Returns the size, as [`Self::encode`]
+    /// does, and the chosen encoding.
     pub(super) fn choose_for_entry<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
@@ -86,8 +87,8 @@ impl ValueEncoder {
 /// Appends a log entry or its command for a log store. The result is longer than `bytes_max` if the value
 /// has no shorter encoding. This function is public only so that Quicraft's other crates can use it.
 ///
-/// A value of up to 16 MiB is written as Quicraft 0.1.5 reads it. A larger one is written as in an append
-/// frame, so that it takes no more room than when it was replicated.
+/// A value of up to 16 MiB is written in a format that Quicraft 0.1.5 can read. A larger value is
+/// encoded as in an append frame, so that it takes no more room than when it was replicated.
 ///
 /// # Errors
 ///
@@ -116,7 +117,7 @@ pub fn encode_stored_entry<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Decodes a log entry or its command, whose size the link or the log store has already limited. This
+/// Decodes a log entry or its command. The link or the log store has already limited its size. This
 /// function is public only so that Quicraft's other crates can use it.
 ///
 /// # Errors
@@ -177,7 +178,7 @@ impl EntryDecoder {
     }
 }
 
-/// The error for a value that depends on whether a byte string stands for a list.
+/// The error for an entry that decodes to a different value if its byte strings are read as lists.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "protocol version 8 does not say whether a byte string is a list; no action is needed, because \

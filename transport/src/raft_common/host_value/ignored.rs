@@ -22,18 +22,19 @@ struct Field<'a> {
     data: u64,
 }
 
-/// What the fields with one name have lost, which is their total in the stored value minus their
-/// total in the kept value.
+/// The totals for all fields with the same name in the stored value, minus their totals in the kept
+/// value (the value after decoding and encoding it again).
 struct Loss {
     /// The number of fields that were lost. It is negative if fields were gained.
     count: i64,
     /// The sum of the digests of the lost data.
     data: i64,
-    /// The lowest depth at which the name occurs.
+    /// The smallest nesting depth at which the name occurs.
     depth: usize,
 }
 
-/// What the fields with one name have gained, which is the opposite of a [`Loss`].
+/// A negated [`Loss`], for a name that occurs more often in the kept value than in the stored
+/// value.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Gain {
     count: i64,
@@ -46,7 +47,8 @@ pub(super) fn check(
     kept: &[u8],
     may_ignore: fn(&str) -> bool,
 ) -> Result<(), CodecError> {
-    // Counting needs memory for every distinct key, and is necessary only if the type has changed.
+    // Skip the counting if the field names are unchanged. It needs memory for every distinct key,
+    // and is necessary only if the type has changed.
     if stored == kept || sum_of_names(stored, may_ignore)? == sum_of_names(kept, may_ignore)? {
         return Ok(());
     }
@@ -67,7 +69,8 @@ pub(super) fn check(
         })?;
     }
 
-    // A field has only been renamed if another name has gained exactly what it has lost.
+    // If another name has gained exactly what a name has lost, the field was renamed and no data is
+    // lost.
     let gains: BTreeSet<_> = losses
         .values()
         .filter(|loss| loss.count < 0)
@@ -84,7 +87,8 @@ pub(super) fn check(
         loss.count > 0 && !gains.contains(&gain_if_renamed)
     });
 
-    // Deeper names may be the keys of a map, which are the application's data.
+    // Report the least deeply nested name, because deeper names may be map keys, which are the
+    // application's data.
     match losses.iter().min_by_key(|(_, loss)| loss.depth) {
         Some((name, _)) => Err(CodecError::IgnoredField {
             field: String::from_utf8_lossy(name).into_owned(),

@@ -70,8 +70,8 @@ impl io::Write for Appended<'_> {
     }
 }
 
-/// Returns the size that `value` has with packed bytes, without storing them. Stops counting once the
-/// size exceeds `limit`.
+/// Returns the encoded size of `value` with lists of `u8` written as byte strings, without storing
+/// the encoding. Stops counting once the size exceeds `limit`.
 pub(crate) fn size_up_to<T: Serialize + ?Sized>(
     value: &T,
     limit: usize,
@@ -85,7 +85,8 @@ pub(crate) fn size_up_to<T: Serialize + ?Sized>(
             _ => Ok(counted.size),
         }
     };
-    // rmp-serde fails to pack a list that starts with a `u8` and continues with something else.
+    // Fall back to the plain encoding, because rmp-serde fails to pack a list that starts with a
+    // `u8` and continues with another type.
     count(BytesMode::ForceIterables).or_else(|_| count(BytesMode::Normal))
 }
 
@@ -150,7 +151,8 @@ pub(super) fn is_too_deep(error: &CodecError) -> bool {
     matches!(error, CodecError::Decode(source) if source.downcast_ref() == Some(&ShapeError::Deep))
 }
 
-/// Makes a [`CodecError::TooDeep`] state the limit for values with field names, which is the lowest.
+/// Replaces the limit in a [`CodecError::TooDeep`] with the depth limit for values with field
+/// names, which is the strictest limit.
 #[cold]
 pub(super) fn with_depth_limit(error: CodecError) -> CodecError {
     match error {

@@ -172,7 +172,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Starts reading an enum. A unit variant is its name, and any other is a map with one entry.
+    /// Starts reading an enum. A unit variant is encoded as its name, and any other variant as a
+    /// map with one entry.
     fn variant(&mut self) -> Variant<'_, 'a> {
         let mut inside = Reader::new(self.rest);
         let has_value = self.packed.is_empty() && matches!(inside.token(), Ok(Token::Map(1)));

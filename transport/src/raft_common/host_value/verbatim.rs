@@ -1,8 +1,9 @@
 //! Passes byte strings through the codec without checking or copying them.
 //!
-//! The commands of the `quicraft` crate are bytes that were verified when the application's value was
-//! encoded. serde has no way to say so, or to share the buffer that is being decoded. Like the raw
-//! values of other formats, such a command therefore identifies itself by the name of a newtype struct.
+//! The commands of the `quicraft` crate are bytes that were verified when the application's value
+//! was encoded. serde has no way to mark bytes as verified, or to share the buffer that is being
+//! decoded. Like the raw values of other formats, such a command therefore identifies itself by the
+//! name of a newtype struct.
 
 use std::cell::RefCell;
 
@@ -54,8 +55,8 @@ impl Serialize for Verbatim<'_> {
     }
 }
 
-/// Calls `decode` with `input`, and lets the [`Verbatim`] values in it share its memory. This function
-/// is public only so that Quicraft's other crates can use it.
+/// Calls `decode` with `input`, and lets the decoded [`Verbatim`] values share the memory of
+/// `input`. This function is public only so that Quicraft's other crates can use it.
 pub fn sharing<T>(input: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
     INPUT.set(input.clone());
     let decoded = decode(input);

@@ -1,9 +1,9 @@
-//! Remembers which entries of a leader's log have passed the check of their encoding, so that an entry
-//! is verified once and not for each follower.
+//! Remembers which entries of a leader's log are known to round-trip through their encoding, so
+//! that an entry is verified once and not for each follower.
 //!
-//! One leader never changes the entry at an index. The followers' streams move through the log almost
-//! together, so only the latest run of consecutive entries is remembered. A follower that is further
-//! behind has its entries verified again.
+//! The entry at an index never changes in the log of one leader. The followers' streams move
+//! through the log almost together, so only the latest run of consecutive entries is remembered. A
+//! follower that is further behind has its entries verified again.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,8 @@ struct Run {
     indexes: Range<u64>,
 }
 
-/// The verified entries of the leader with one vote. The default remembers nothing.
+/// A handle to the verified entries of one leader, which is identified by its vote. The default
+/// value remembers no entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderLog(Option<Leader>);
 
@@ -59,8 +60,9 @@ impl LeaderLog {
         }))
     }
 
-    /// Runs `encode` while no other call of this method does. Streams that start on a large entry at the
-    /// same time would otherwise all verify it. This blocks, so it must not run on an async worker.
+    /// Runs `encode` under a lock that all streams of the `Raft` share. Streams that start on a
+    /// large entry at the same time would otherwise all verify it. This blocks, so it must not run
+    /// on an async worker.
     pub(crate) fn exclusively<T>(&self, encode: impl FnOnce() -> T) -> T {
         let _guard = self
             .0

@@ -79,9 +79,9 @@ pub trait SnapshotIo: Send + Sync + 'static {
         self.open(data)
     }
 
-    /// Is called after each attempt to transfer a snapshot to `follower`, even if the attempt was
-    /// cancelled. Unless `is_complete` is `true`, another attempt can resume the transfer if it has
-    /// the same snapshot. The default implementation does nothing.
+    /// Reports the end of each attempt to transfer a snapshot to `follower`, even if the attempt
+    /// was cancelled. If `is_complete` is `false`, a later attempt that sends the same snapshot can
+    /// resume the transfer. The default implementation does nothing.
     fn transfer_ended(&self, follower: NodeId, is_complete: bool) {
         let _ = (follower, is_complete);
     }
@@ -97,7 +97,7 @@ pub trait SnapshotIo: Send + Sync + 'static {
     /// snapshot is opened only for a peer that is connected. The default implementation returns
     /// `false`.
     ///
-    /// If the new snapshot is more recent than `data`, `open` must fail with
+    /// If the snapshot that `open` writes is more recent than `data`, `open` must fail with
     /// [`io::ErrorKind::Interrupted`], and [`SnapshotIo::replaces_unreadable`] must return `true`.
     fn is_deferred(&self, data: &Self::Data) -> bool {
         let _ = data;

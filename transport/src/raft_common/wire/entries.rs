@@ -181,9 +181,9 @@ pub(crate) fn decode_head<C: RaftTypes>(
 /// validates each entry and returns its log index.
 ///
 /// If the application cannot decode an entry, this returns the entries before it, so that the log
-/// advances as far as possible. If the very first entry cannot be decoded, this returns an error. So does
-/// an entry with [`AmbiguousBytes`], because that refusal must reach the leader, which reads no response
-/// after a partial one.
+/// advances as far as possible. If the very first entry cannot be decoded, this returns an error.
+/// An [`AmbiguousBytes`] error is returned for an entry at any position, because the leader must
+/// receive that refusal, and it reads no further responses after a partial success.
 pub(crate) fn decode_entries<E>(
     mut body: &[u8],
     prev_index: Option<u64>,

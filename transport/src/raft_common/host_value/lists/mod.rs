@@ -5,9 +5,10 @@
 //! an untagged enum of a `String` and a `Vec<u8>` reads it as text. The sender cannot check for that,
 //! because the receiver may run another release of the application.
 //!
-//! A packed list therefore has markers of its own, and is passed to the receiver's type as a sequence of
-//! `u8`. Every type sees the same calls as when rmp-serde decodes the plain encoding. rmp-serde cannot
-//! be extended, so [`writer`] and [`reader`] follow its rules, and property tests compare them with it.
+//! A packed list therefore has markers of its own, and is passed to the receiver's type as a
+//! sequence of `u8`. Every type sees the same calls as when rmp-serde decodes the plain encoding.
+//! rmp-serde cannot be extended, so [`writer`] and [`reader`] reimplement its rules. Property tests
+//! compare both modules with rmp-serde.
 
 mod reader;
 mod writer;

@@ -1,4 +1,5 @@
-//! Decodes a value with packed lists, with the calls that rmp-serde makes for its plain encoding.
+//! Decodes a value with packed lists. The value's type sees the same visitor calls as when
+//! rmp-serde decodes the plain encoding.
 
 use std::slice;
 
@@ -52,7 +53,7 @@ enum Token<'de> {
     Map(usize),
 }
 
-/// A value without a length. A visitor can tell the widths of numbers apart.
+/// A value without a length. Numbers keep their width, because a visitor can tell the widths apart.
 #[derive(Clone, Copy)]
 enum Scalar {
     Nil,
@@ -256,7 +257,7 @@ fn check_none_left(left: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Implements methods of a deserializer by calling another one, and ignores their hints.
+/// Implements deserializer methods that ignore their hint arguments and call the method `$target`.
 macro_rules! forward {
     ($target:ident: $($method:ident($($hint:ty),*))*) => {$(
         #[inline]

@@ -104,8 +104,9 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Writes a packed list of `length` elements, which are `first` and those of `rest`. If one of them
-    /// is not a `u8`, this writes an array of the elements before it instead, and returns that element.
+    /// Writes a packed list of `length` elements: `first`, followed by `rest`. If an element is not
+    /// a `u8`, this instead starts a plain array with the preceding elements, and returns that
+    /// element so that the caller can write the remainder.
     fn pack<I: Iterator<Item: Serialize>>(
         &mut self,
         length: usize,
@@ -134,7 +135,7 @@ impl<'a> Writer<'a> {
         Ok(None)
     }
 
-    /// Starts an array of `length` elements with `bytes`.
+    /// Writes the header of an array of `length` elements, and `bytes` as its first elements.
     fn unpack(&mut self, length: usize, bytes: &[u8]) -> Result<(), Error> {
         self.header(Kind::Array, length)?;
         for &byte in bytes {
@@ -170,7 +171,7 @@ impl Parts<'_, '_> {
     }
 }
 
-/// Implements methods of [`Writer`] by calling another one.
+/// Implements methods of [`Writer`] by converting the value and calling the method `$other`.
 macro_rules! convert {
     ($($method:ident($type:ty) => $other:ident($convert:expr);)*) => {$(
         #[inline]
