@@ -42,9 +42,14 @@ impl Health {
     /// A node stays ready during a normal election. It also stays ready when it is low on disk
     /// space, because it still serves reads and the deletes that free space.
     ///
-    /// In a cluster, a problem in some groups makes a node unready only if other nodes serve those
-    /// groups and most nodes have no such problem, if the node has no other group to serve, if it is
-    /// cut off from the meta group, or if it has just started and other nodes serve those groups.
+    /// In a cluster, a problem in some groups makes a node unready only in these cases:
+    ///
+    /// - Other nodes serve those groups, or this node's replica is outvoted, and most nodes have no
+    ///   problem of their own.
+    /// - The node has no other group to serve.
+    /// - The node is cut off from the meta group.
+    /// - The node has just started, and other nodes serve those groups.
+    ///
     /// Check [`reasons`](Self::reasons) to learn whether every group is healthy.
     pub fn is_ready(&self) -> bool {
         self.is_confined || !self.reasons.iter().any(Reason::affects_readiness)

@@ -40,8 +40,8 @@ pub(super) const BULK_BYTES: u64 = 32 << 10;
 /// packets, while a steady flow of small writes does not.
 pub(super) const BULK_PACKET_BYTES: u64 = 600;
 
-/// After this many consecutive delayed probes, a delay counts as late even during bulk traffic. The
-/// queue of a low-bandwidth path empties now and then, whereas a fault delays every probe.
+/// A delayed probe counts as late even during bulk traffic if it makes at least this many in a row.
+/// The queue of a low-bandwidth path empties now and then, whereas a fault delays every probe.
 pub(super) const BULK_DELAYS_MAX: u32 = 32;
 
 /// A probe also counts as late if more than one in this many packets was lost since the last one.

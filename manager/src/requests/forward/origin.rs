@@ -222,7 +222,7 @@ impl Origin {
         self.check_cluster()
     }
 
-    /// Fails if most members of this node's cluster are known to belong to another cluster.
+    /// Fails if most of this node's configured members are known to belong to another cluster.
     pub(crate) fn check_cluster(&self) -> Result<(), RequestError> {
         if self.concerns.is_outnumbered.load(Ordering::Relaxed) {
             return Err(RequestError::OtherCluster {

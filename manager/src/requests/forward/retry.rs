@@ -167,7 +167,7 @@ impl Retry {
     }
 
     /// Records that `node` did not serve a request. `why` is set only if the request will be
-    /// retried, and may cause a pause. A failure on any node other than the current target leaves
+    /// retried, and may cause a pause. While there is a target, a failure on any other node leaves
     /// the route unchanged.
     pub(super) fn record_missed(&mut self, node: u64, why: Option<&MemberError>) {
         if self.mean_pause.is_some() && matches!(why, Some(MemberError::Behind)) {
