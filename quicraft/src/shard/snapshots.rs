@@ -165,7 +165,7 @@ impl Schedule<'_> {
 
             let was_low = disk.is_low();
             let applied = applies.get();
-            // A durable state has a snapshot file only while that file is being sent. The file is
+            // A durable state has a snapshot file only for a transfer or a backup. The file is
             // deleted afterwards, so it needs no shrinking.
             let is_large = !self.is_durable && self.machine.snapshot_bytes() >= SHRINK_BYTES_MIN;
             if !was_low && is_large && self.machine.copies().is_active() {

@@ -27,7 +27,8 @@ use crate::kv::lock::lock;
 pub(super) const ROW_BYTES: u64 = 8;
 
 /// When disk space is short, a snapshot is built early if it releases at least
-/// `1 / RELEASED_DIVISOR` of the space that the last snapshot and the log occupy.
+/// `1 / RELEASED_DIVISOR` of the space that the last snapshot and the log occupy, and at least
+/// `RELEASED_BYTES_MIN` bytes.
 const RELEASED_DIVISOR: u64 = 16;
 
 /// Counts the entries and bytes that a group has applied since its last snapshot.

@@ -200,8 +200,8 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
     local.spawn(accept_streams(link));
 }
 
-/// Temporarily stops a connection from batching datagrams whenever most of its batched packets are
-/// being lost.
+/// Temporarily stops a connection from batching datagrams whenever it loses about as many packets
+/// as it sends in batches.
 async fn watch_batches(link: &Connection) {
     let local = &link.peer.local;
     let mut before = Traffic::default();
