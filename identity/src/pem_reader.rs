@@ -53,6 +53,7 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
         let is_encrypted = header.starts_with("Proc-Type:") && header.contains("ENCRYPTED");
         let should_decode = is_known(label) && !is_encrypted;
 
+        // Base64 has no dash, but the headers of a skipped section, such as `Proc-Type`, may have some.
         let end = if should_decode {
             inside.find('-')
         } else {

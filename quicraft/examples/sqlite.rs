@@ -9,7 +9,7 @@
 //!   other than FTS5 and R*Tree, the table `_bookmarks`, or a pragma that does not describe the schema.
 //! - Calls `random`, `randomblob` or `total_changes`, even in a default. Pass such values as parameters.
 //! - Uses `'now'`, `'localtime'` or `'utc'`. Use `CURRENT_TIMESTAMP`, which is the command's time.
-//! - Makes SQLite choose at random, by using the largest row ID or storing six columns of one name.
+//! - Makes SQLite choose at random, by using the largest row ID or giving six columns the same name.
 //! - Declares a deferred foreign key. Other foreign keys are enforced, even by `DROP TABLE`.
 //! - Exceeds one of the limits below. Only queries may use `EXPLAIN`.
 //!
@@ -48,10 +48,14 @@ const VALUE_BYTES: usize = 16;
 const STEPS_MAX: u64 = 200_000_000;
 /// The number of steps between two checks of that limit.
 const STEPS_PER_CHECK: u16 = 100;
-/// A recursive statement may store rows without end, so each of its steps counts five times. If a row
-/// exceeds this size, the script starts again with twice the row limit, and each step counts once for
-/// every 16 bytes of that limit. SQLite does not reliably enforce a limit that is smaller than a page.
+/// The initial row limit of a recursive statement, which may store rows without end. If a row exceeds
+/// the limit, the script starts again with twice the limit. SQLite does not reliably enforce a limit
+/// that is smaller than a page.
 const SMALL_ROW_BYTES: i32 = 4 << 10;
+/// How many times each step of a recursive statement counts under the initial row limit.
+const RECURSIVE_STEP_COST: u32 = 5;
+/// Under a higher row limit, each step counts once for every this many bytes of the limit.
+const ROW_BYTES_PER_STEP: u32 = 16;
 /// The number of free pages that one transaction returns to the disk.
 const VACUUM_PAGES: u32 = 256;
 
@@ -60,7 +64,7 @@ const SETUP: &str = "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL
     PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON; PRAGMA journal_size_limit = 16777216;
     CREATE TABLE IF NOT EXISTS _bookmarks (number INTEGER PRIMARY KEY, bytes BLOB)";
 
-/// One synchronous write also syncs all earlier commits.
+/// Makes a dummy write of `user_version` with a full sync, which also syncs all earlier commits.
 const SYNC: &str =
     "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL;
     PRAGMA wal_checkpoint(PASSIVE)";
@@ -139,10 +143,11 @@ impl Progress {
             self.step_cost = 1;
             return ROW_BYTES_MAX;
         }
-        self.step_cost = if self.row_bytes == SMALL_ROW_BYTES {
-            5
+        let is_first_attempt = self.row_bytes == SMALL_ROW_BYTES;
+        self.step_cost = if is_first_attempt {
+            RECURSIVE_STEP_COST
         } else {
-            self.row_bytes.unsigned_abs() / 16
+            self.row_bytes.cast_unsigned() / ROW_BYTES_PER_STEP
         };
         self.row_bytes
     }
@@ -298,7 +303,7 @@ fn check_table(sql: &Connection, table: &str) -> Result<()> {
 
     let mut has_five_duplicates = false;
     sql.pragma(None, "table_xinfo", table, |column| {
-        // SQLite renames duplicate columns from `id:1` to `id:4`, and then uses random numbers.
+        // SQLite names the first four duplicates `id:1` to `id:4`, and gives later ones random numbers.
         let name: String = column.get("name")?;
         let number: Option<u32> = name
             .rsplit_once(':')
@@ -463,15 +468,22 @@ fn write_contents(sql: &Connection, output: &mut dyn Write) -> Local<()> {
     }
 
     let mut queries = vec!["SELECT name, sql FROM sqlite_master ORDER BY name, type".to_owned()];
+    // FTS5 keeps its index in the shadow tables `*_data` and `*_idx`, which may differ between replicas.
     let mut tables = sql.prepare(
-        r#"SELECT format('SELECT %s* FROM "%w" NOT INDEXED', iif(wr, '', '_rowid_, '), name)
-        FROM pragma_table_list
+        "SELECT name, wr FROM pragma_table_list
         WHERE schema = 'main' AND name NOT IN ('_bookmarks', 'sqlite_schema')
-            AND (type = 'table' OR type = 'shadow' AND name NOT GLOB '*_data' AND name NOT GLOB '*_idx')
-        ORDER BY name"#,
+            AND (type = 'table' OR (type = 'shadow' AND name NOT GLOB '*_data' AND name NOT GLOB '*_idx'))
+        ORDER BY name",
     )?;
-    for query in tables.query_map([], |row| row.get(0))? {
-        queries.push(query?);
+    let mut tables = tables.raw_query();
+    while let Some(table) = tables.next()? {
+        let name: String = table.get("name")?;
+        let is_without_rowid: bool = table.get("wr")?;
+        let columns = if is_without_rowid { "*" } else { "_rowid_, *" };
+        let escaped_name = name.replace('"', "\"\"");
+        queries.push(format!(
+            r#"SELECT {columns} FROM "{escaped_name}" NOT INDEXED"#
+        ));
     }
 
     for query in queries {
@@ -535,9 +547,17 @@ fn is_disk_full(outcome: &Result<Outcome>) -> bool {
         .is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::DiskFull))
 }
 
-/// Returns whether a lowercase statement is empty, or deletes one ID or at most 250 rows.
+/// Returns whether a statement is empty, or has one of these forms:
+///
+/// - `DELETE FROM t WHERE id = 7`, or the same with `rowid`.
+/// - `DELETE FROM t WHERE id IN (SELECT ... LIMIT 250)`, with a limit of at most 250 rows.
 fn is_small_delete(statement: &str) -> bool {
-    let words: Vec<_> = statement.split_whitespace().collect();
+    // Make `=` a word of its own, and separate the limit from its closing parenthesis.
+    let spaced = statement
+        .to_lowercase()
+        .replace('=', " = ")
+        .replace(')', " ");
+    let words: Vec<_> = spaced.split_whitespace().collect();
     match words[..] {
         [] | ["delete", "from", _, "where", "id" | "rowid", "=", _] => true,
         ["delete", .., "limit", rows] => rows.parse::<u16>().is_ok_and(|rows| rows <= 250),
@@ -578,7 +598,7 @@ pub(crate) struct Checkpoint {
 }
 
 impl Database {
-    /// Returns the connection. Callers of `read` must use it only for queries.
+    /// Returns the connection. Callers of `Shard::read` must use it only for queries.
     pub(crate) fn sql(&self) -> MutexGuard<'_, Connection> {
         lock(&self.sql)
     }
@@ -586,6 +606,7 @@ impl Database {
     /// Returns a connection that keeps seeing the database as it is now.
     fn reader(&self) -> Result<Connection> {
         let reader = Connection::open_with_flags(&self.path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        // `BEGIN` alone takes no snapshot, so also run a query that finds nothing.
         reader.execute_batch("BEGIN; SELECT 1 FROM _bookmarks WHERE number < 0")?;
         Ok(reader)
     }
@@ -727,7 +748,6 @@ impl StreamingStateMachine for Database {
     /// Accepts deletes of one ID or of at most 250 rows. Their triggers are not considered, because
     /// the script's text does not show them.
     fn frees_space((text, _): &Script) -> bool {
-        let text = text.to_lowercase().replace('=', " = ").replace(')', " ");
         text.split(';').all(is_small_delete)
     }
 
@@ -810,7 +830,7 @@ impl DurableStateMachine for Database {
     }
 }
 
-// Unlike a closure, a query also works on a node that has no replica.
+// Unlike the closure of `Shard::read`, a query also works on a node that has no replica.
 impl Queryable for Database {
     type Query = Script;
     type Output = Outcome;

@@ -14,13 +14,14 @@ impl Node {
     /// call returns once the factor is recorded, and replicas then move in the background.
     ///
     /// Before you first set a factor, make sure that every node reads these shards with
-    /// [queries](crate::Shard::query).
+    /// [queries](crate::Shard::query). `Shard::read` fails on a node that has no replica.
     ///
     /// # Errors
     ///
     /// Returns an error if `replicas` is 0, if this node does not declare the shards, or if the
-    /// cluster has no majority for 10 s. If the cluster has never switched or held a release, all
-    /// nodes must be up and use protocol version 6.
+    /// cluster has no majority for 10 s. If the cluster has never switched to a
+    /// [release](crate::NodeBuilder::release) or held a switch back, all nodes must be up and use
+    /// protocol version 6 or later.
     ///
     /// # Cancel safety
     ///
@@ -47,7 +48,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if the cluster has no majority for 10 s. If the cluster has never switched
-    /// or held a release, all nodes must be up and use protocol version 6.
+    /// to a [release](crate::NodeBuilder::release) or held a switch back, all nodes must be up and use
+    /// protocol version 6 or later.
     ///
     /// # Cancel safety
     ///

@@ -167,23 +167,43 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let Range { start, end } = half_open(&range);
-        let start = start.max(self.indexes().start);
-        let pieces = stream::try_unfold((self.clone(), start), move |(reader, start)| async move {
-            let piece = reader.read(start..end, READ_BYTES).await?;
-            let Some(first) = piece.first() else {
-                return Ok(None);
-            };
-            if first.index() != start {
-                return Err(io::Error::from(LogStoreError::Hole {
-                    group: reader.group.id,
-                    index: start,
-                }));
-            }
+        let cursor = Cursor {
+            reader: self.clone(),
+            next: start.max(self.indexes().start),
+            end,
+        };
+        let chunks = stream::try_unfold(cursor, Cursor::next_chunk);
+        let entries = chunks
+            .map_ok(|chunk| stream::iter(chunk.into_iter().map(Ok)))
+            .try_flatten();
+        Box::pin(entries)
+    }
+}
 
-            let next = start + piece.len() as u64;
-            let entries = stream::iter(piece.into_iter().map(Ok));
-            Ok(Some((entries, (reader, next))))
-        });
-        Box::pin(pieces.try_flatten())
+/// The position of a stream of entries.
+struct Cursor<C> {
+    reader: GroupLogReader<C>,
+    /// The index of the next entry to read.
+    next: u64,
+    end: u64,
+}
+
+impl<C: RaftTypeConfig> Cursor<C> {
+    /// Reads the next entries, and returns them together with the advanced cursor. Returns `None` at
+    /// the end of the stream.
+    async fn next_chunk(mut self) -> io::Result<Option<(Vec<EntryOf<C>>, Self)>> {
+        let chunk = self.reader.read(self.next..self.end, READ_BYTES).await?;
+        let Some(first) = chunk.first() else {
+            return Ok(None);
+        };
+        if first.index() != self.next {
+            return Err(io::Error::from(LogStoreError::Hole {
+                group: self.reader.group.id,
+                index: self.next,
+            }));
+        }
+
+        self.next += chunk.len() as u64;
+        Ok(Some((chunk, self)))
     }
 }

@@ -4,8 +4,8 @@
 //! resolve to the new addresses. Each has a link to a third node, so it asks that node where the
 //! other one is.
 //!
-//! A member with a wrong address still has all its links, because it dials its peers itself. Only a dial
-//! to that address shows that nobody could reach it.
+//! A member with a wrong address still has all its links, because it dials its peers itself. The
+//! only way to notice that the address is wrong is to dial it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -121,18 +121,30 @@ impl Check {
     async fn run(peer: &Peer, addresses: Vec<PeerAddress>, previous: Option<Self>) -> Option<Self> {
         let boot = peer.last_boot();
         let previous = previous.filter(|check| check.boot == boot && check.addresses == addresses);
-        let failed_since = match previous {
-            Some(check) if check.failed_since.is_none() => return Some(check),
-            Some(check) => check.failed_since,
-            None if addresses.is_empty() => return None,
-            None => Some(Instant::now()),
-        };
+        if previous.as_ref().is_some_and(Self::has_succeeded) {
+            return previous;
+        }
+        if addresses.is_empty() {
+            return None;
+        }
+
+        let earlier_failure = previous.and_then(|check| check.failed_since);
+        let started = Instant::now();
         let is_there = peer.is_at(&addresses).await?;
+        let failed_since = if is_there {
+            None
+        } else {
+            Some(earlier_failure.unwrap_or(started))
+        };
         Some(Self {
             boot,
             addresses,
-            failed_since: if is_there { None } else { failed_since },
+            failed_since,
         })
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.failed_since.is_none()
     }
 
     /// Describes the addresses of `peer`, if they have been wrong for long enough.

@@ -3,6 +3,9 @@
 //! A proposal that enters the log and misses its deadline has an unknown outcome. A leader with a
 //! slow state machine therefore refuses proposals that it could not apply in time, before they
 //! enter its log.
+//!
+//! A proposal counts as *parked* once it is in the log and has waited for so long that the network
+//! cannot be the cause.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +29,9 @@ const PROMPT_TIME_MAX: Duration = CHECK_INTERVAL.saturating_mul(2);
 /// The time per entry, in microseconds, up to which a state machine counts as fast again.
 const FAST_MICROS: u64 = 100;
 
+/// The time per entry that is recorded for a fast state machine.
+const NOT_SLOW: u64 = 0;
+
 /// How long a refused proposal's remaining time also limits the admission of newer proposals.
 /// Clients that time out together retry in waves. Without this limit, the first node to propose
 /// between two waves would build up a much longer backlog.
@@ -40,9 +46,9 @@ const SHORT_BACKLOG: u64 = 16;
 /// and then for another [`CHECK_INTERVAL`]. In both cases, the proposals no longer need the
 /// network.
 ///
-/// If the proposals are committed, returns the earliest time from which they may have waited for
-/// the state machine. The time before that depends on the disks and the network, and not on the
-/// number of entries.
+/// If the proposals are committed, returns the last instant at which they were not yet committed.
+/// Only the wait after that instant can be due to the state machine. The wait before it depends on
+/// the disks and the network, and not on the number of entries.
 pub(super) async fn until_parked<C, SM>(raft: &LocalRaft<C, SM>) -> Option<Instant>
 where
     C: RaftTypeConfig,
@@ -55,13 +61,13 @@ where
         let is_committed = raft.now.borrow_watched().local_committed.index() >= last;
         let leads = raft.named_leader() == Some(raft.origin.me());
         let can_commit = leads && raft.timers.check_quorum().is_ok();
-        if !is_committed {
-            uncommitted_at = Instant::now();
-        }
-        sleep(CHECK_INTERVAL).await;
         if is_committed {
+            sleep(CHECK_INTERVAL).await;
             return Some(uncommitted_at);
         }
+
+        uncommitted_at = Instant::now();
+        sleep(CHECK_INTERVAL).await;
         if !can_commit {
             return None;
         }
@@ -95,7 +101,7 @@ impl Applied {
 /// admit.
 #[derive(Debug, Default)]
 pub(super) struct EntryTime {
-    /// The time in microseconds that each entry takes, or 0 for a fast state machine.
+    /// The time in microseconds that each entry takes, or [`NOT_SLOW`].
     micros: AtomicU64,
     refused: Mutex<Option<Refused>>,
 }
@@ -120,11 +126,18 @@ impl EntryTime {
     /// on the disks or in the network, so it can only show that the state machine has become faster.
     pub(super) fn record_prompt(&self, took: Duration, entries: u64) {
         let known = self.micros.load(Ordering::Relaxed);
-        if known != 0 {
-            let micros = known.min(micros_each(took.min(PROMPT_TIME_MAX), entries));
-            let micros = if micros > FAST_MICROS { micros } else { 0 };
-            self.micros.store(micros, Ordering::Relaxed);
+        if known == NOT_SLOW {
+            return;
         }
+
+        let took = took.min(PROMPT_TIME_MAX);
+        let fastest = known.min(micros_each(took, entries));
+        let micros = if fastest > FAST_MICROS {
+            fastest
+        } else {
+            NOT_SLOW
+        };
+        self.micros.store(micros, Ordering::Relaxed);
     }
 
     /// Returns whether the `entries` ahead of a proposal would use up more than half of the time that
@@ -141,7 +154,7 @@ impl EntryTime {
         now: Instant,
     ) -> bool {
         let micros = self.micros.load(Ordering::Relaxed);
-        if micros == 0 {
+        if micros == NOT_SLOW {
             return false;
         }
 

@@ -30,8 +30,10 @@ impl Monitor {
             return None;
         }
         let may_be_running = |node| {
-            let links = local.peers.links_to(node);
-            links.is_empty() || links.into_values().any(|is_linked| is_linked)
+            let reports = local.peers.links_to(node);
+            let nobody_has_reported = reports.is_empty();
+            let somebody_is_linked = reports.into_values().any(|is_linked| is_linked);
+            nobody_has_reported || somebody_is_linked
         };
         let node =
             members.find(|&node| !reaches(&local.transport, node) && may_be_running(node))?;
@@ -81,7 +83,8 @@ impl Monitor {
     }
 
     /// Returns the links of this node, and of those `nodes` that respond. Uses at most
-    /// half of the time until `deadline`, so that a silent node leaves time for the transfers.
+    /// half of the time until `deadline`, so that a silent node leaves time for the leadership
+    /// transfers that follow.
     pub(crate) async fn collect_links(
         &self,
         nodes: &BTreeSet<u64>,

@@ -28,8 +28,8 @@ pub(crate) struct LedGroup {
     pub(crate) leader: u64,
     /// The voters that are currently able to lead.
     pub(crate) candidates: BTreeSet<u64>,
-    /// The rank of each candidate. Only the candidates with the lowest rank are chosen. A missing
-    /// entry counts as the lowest possible rank.
+    /// The rank of each candidate. Only the candidates with the best, or lowest, rank are chosen. A
+    /// missing entry counts as the best possible rank.
     pub(crate) ranks: BTreeMap<u64, Rank>,
 }
 
@@ -84,8 +84,8 @@ pub(crate) struct Handover {
 /// After the transfers, no node could hand a group to a node that leads at least two fewer groups,
 /// either directly or through other nodes. Nodes that are not fit receive no group, and keep
 /// only the groups that have no fit candidate. As few groups as possible move, and each group moves at
-/// most once, and never to a replica with more evidence against it. The same input gives the same plan
-/// on every node.
+/// most once, and never to a replica that is more likely to be damaged than its leader. The same
+/// input gives the same plan on every node.
 pub(crate) fn balance(groups: &[LedGroup]) -> Vec<Handover> {
     let assignments = groups.iter().map(|group| {
         Assignment::new(group, |node| {
