@@ -77,8 +77,9 @@ features: ## Check the libraries with other feature combinations.
 # The nemesis is excluded because it is internal, and rustdoc 1.95 panics on its group types.
 DOC := RUSTDOCFLAGS="-D warnings" cargo doc --workspace --exclude quicraft-nemesis --lib --no-deps --locked
 
-doc: ## Build the API documentation.
+doc: ## Build the API documentation, and compare the public API with tests/public-api.
 	$(DOC)
+	tests/public-api/run check
 
 deny: ## Check the dependencies' licences, bans, sources and advisories.
 	@if ! cargo deny --version >/dev/null 2>&1; then \
@@ -138,7 +139,11 @@ readme: ## Run the README's example as three processes, and kill them.
 	tests/readme/run example
 
 ##@ Files that are generated and committed
-.PHONY: guard-baseline
+.PHONY: public-api guard-baseline
+
+public-api: ## Record the current public API in tests/public-api.
+	$(DOC)
+	tests/public-api/run write
 
 guard-baseline: ## Record the current instruction counts as the baseline, and print the difference.
 	$(GUARD) baseline
