@@ -176,12 +176,12 @@ pub use data::meta::{
 };
 pub use data::shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use data::shard_hash::shard_hash;
-#[doc(hidden)]
-pub use group::NotServed;
 pub use group::{
     ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus, PromptCommits,
     Queries,
 };
+#[doc(hidden)]
+pub use group::{NotServed, OutputRoom, QueryOutput};
 pub use node::leaders::LeaderMove;
 pub use node::many::GroupResult;
 pub use node::watch::{

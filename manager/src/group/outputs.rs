@@ -4,6 +4,9 @@
 //! peer's budget is therefore dropped, and its query runs again once enough of the budget is free.
 //! That costs extra work only while queries produce their outputs faster than the link carries
 //! them.
+//!
+//! The thread that has run a query makes that decision itself. Otherwise the outputs of many threads
+//! would pile up until the runtime's workers find the time to look at them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -35,42 +38,92 @@ pub(crate) struct Outputs {
 #[derive(Debug, Default)]
 pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
 
+/// The access of one run of a query to the budget of its peer.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct OutputRoom {
+    budget: Arc<Semaphore>,
+    /// What was reserved for this run, because the output of the previous run did not fit.
+    reserved: Reserved,
+}
+
+/// The output of a query after [`OutputRoom::admit`] has kept or dropped it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct QueryOutput(Admission);
+
+#[derive(Debug)]
+enum Admission {
+    Kept { output: Bytes, reserved: Reserved },
+    Dropped { bytes_needed: u32 },
+}
+
 impl Outputs {
     /// Calls `query` of `group` until its output fits into the budget for `peer`. That takes at
     /// most two calls, unless the output keeps growing.
-    pub(super) async fn produce<E, F: Future<Output = Result<Bytes, E>>>(
+    pub(super) async fn produce<E, F: Future<Output = Result<QueryOutput, E>>>(
         &self,
         peer: u64,
         group: GroupId,
-        query: impl Fn() -> F,
+        query: impl Fn(OutputRoom) -> F,
     ) -> Result<(Bytes, Reserved), E> {
-        let mut output = query().await?;
-        let mut reserved = Reserved::default();
+        let budget = self.rooms.get(peer, WAITING_BYTES_MAX);
+        let room_with = |reserved| OutputRoom {
+            budget: Arc::clone(&budget),
+            reserved,
+        };
+
+        let mut latest = query(room_with(Reserved::default())).await?;
         loop {
-            if output.len() <= REPLY_FREE_BYTES_MAX {
-                return Ok((output, Reserved::default()));
-            }
-
-            let bytes = u32::try_from(output.len()).unwrap_or(u32::MAX);
-            let bytes = bytes.min(WAITING_BYTES_MAX);
-            // Accept an output of up to twice the reserved size, because the state, and so the
-            // output, may have changed since the first run.
-            if reserved.bytes() >= bytes as usize / 2 {
-                return Ok((output, reserved));
-            }
-            drop(reserved);
-
-            let room = self.rooms.get(peer, WAITING_BYTES_MAX);
-            if let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(bytes) {
-                return Ok((output, Reserved(Some(permit))));
-            }
-            drop(output);
+            let bytes = match latest.0 {
+                Admission::Kept { output, reserved } => return Ok((output, reserved)),
+                Admission::Dropped { bytes_needed } => bytes_needed,
+            };
 
             let reruns = self.reruns.get((peer, group), RERUN_BYTES_MAX);
             let _share = reruns.acquire_many(bytes.min(RERUN_BYTES_MAX)).await;
-            reserved = Reserved(room.acquire_many_owned(bytes).await.ok());
-            output = query().await?;
+            let permit = Arc::clone(&budget).acquire_many_owned(bytes).await;
+            latest = query(room_with(Reserved(permit.ok()))).await?;
         }
+    }
+}
+
+impl OutputRoom {
+    /// Keeps `output` if it fits into the budget, and otherwise drops it. Call this on the thread that
+    /// has produced the output.
+    pub fn admit(self, output: Bytes) -> QueryOutput {
+        if output.len() <= REPLY_FREE_BYTES_MAX {
+            return QueryOutput::small(output);
+        }
+
+        let Self { budget, reserved } = self;
+        let bytes_needed = u32::try_from(output.len()).unwrap_or(u32::MAX);
+        let bytes_needed = bytes_needed.min(WAITING_BYTES_MAX);
+        // Accept an output of up to twice the reserved size, because the state, and so the output,
+        // may have changed since the first run.
+        if reserved.bytes() >= bytes_needed as usize / 2 {
+            return QueryOutput(Admission::Kept { output, reserved });
+        }
+        drop(reserved);
+
+        match budget.try_acquire_many_owned(bytes_needed) {
+            Ok(permit) => QueryOutput(Admission::Kept {
+                output,
+                reserved: Reserved(Some(permit)),
+            }),
+            Err(_) => QueryOutput(Admission::Dropped { bytes_needed }),
+        }
+    }
+}
+
+impl QueryOutput {
+    /// Wraps an output that is too small to count against the budget.
+    pub fn small(output: Bytes) -> Self {
+        debug_assert!(output.len() <= REPLY_FREE_BYTES_MAX, "the output is small");
+        Self(Admission::Kept {
+            output,
+            reserved: Reserved::default(),
+        })
     }
 }
 
@@ -129,7 +182,7 @@ impl AsRef<[u8]> for Reply {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::future::ready;
+    use std::future::{pending, ready};
     use std::pin::pin;
     use std::time::Duration;
 
@@ -147,11 +200,11 @@ mod tests {
         const QUERY_TIME: Duration = Duration::from_secs(1);
 
         let outputs = Outputs::default();
-        let output = || Ok::<_, ()>(Bytes::from(vec![0; 1 << 20]));
+        let output = |room: OutputRoom| Ok::<_, ()>(room.admit(Bytes::from(vec![0; 1 << 20])));
         let runs = Cell::new(0);
-        let slow_query = || {
+        let slow_query = |room| {
             runs.set(runs.get() + 1);
-            sleep(QUERY_TIME).map(|()| output())
+            sleep(QUERY_TIME).map(move |()| output(room))
         };
         let slow = join_all((0..QUERIES).map(|_| async {
             let _sent = outputs.produce(2, GROUP, slow_query).await.unwrap();
@@ -159,7 +212,7 @@ mod tests {
         }));
         let quick = async {
             sleep(QUERY_TIME * 3 / 2).await;
-            let produced = outputs.produce(2, GroupId::new(2), || ready(output()));
+            let produced = outputs.produce(2, GroupId::new(2), |room| ready(output(room)));
             produced.now_or_never().is_some()
         };
         let (_, had_room) = tokio::join!(slow, quick);
@@ -167,14 +220,37 @@ mod tests {
         assert_eq!(runs.get(), 2 * QUERIES - (WAITING_BYTES_MAX >> 20));
     }
 
+    #[test]
+    fn outputs_are_limited_before_their_tasks_run_again() {
+        const QUERIES: usize = 100;
+        const OUTPUT_BYTES: usize = 1 << 20;
+
+        // Each query has run on another thread, but its task has not received the output yet.
+        let outputs = Outputs::default();
+        let document: Arc<[u8]> = vec![0; OUTPUT_BYTES].into();
+        let query = |room: OutputRoom| {
+            let output = room.admit(Bytes::from_owner(Arc::clone(&document)));
+            pending::<()>().map(|()| Ok::<_, ()>(output))
+        };
+        let mut tasks = Vec::new();
+        for _ in 0..QUERIES {
+            let mut task = Box::pin(outputs.produce(2, GROUP, query));
+            assert!(task.as_mut().now_or_never().is_none());
+            tasks.push(task);
+        }
+
+        let kept_outputs = Arc::strong_count(&document) - 1;
+        assert_eq!(kept_outputs, WAITING_BYTES_MAX as usize / OUTPUT_BYTES);
+    }
+
     #[tokio::test]
     async fn large_output_waits_for_room_and_delays_neither_small_ones_nor_other_peers() {
         let outputs = Outputs::default();
         let runs = &Cell::new(0);
         let produce = |peer, bytes| {
-            outputs.produce(peer, GROUP, move || {
+            outputs.produce(peer, GROUP, move |room| {
                 runs.set(runs.get() + 1);
-                ready(Ok::<_, ()>(Bytes::from(vec![0; bytes])))
+                ready(Ok::<_, ()>(room.admit(Bytes::from(vec![0; bytes]))))
             })
         };
         let full = produce(2, WAITING_BYTES_MAX as usize).now_or_never();

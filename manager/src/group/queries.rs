@@ -14,12 +14,12 @@ use quicraft_transport::GroupId;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
-use super::outputs::{Outputs, Reserved};
+use super::outputs::{OutputRoom, Outputs, QueryOutput, Reserved};
 use super::reads::Reader;
 use crate::requests::forward::MemberError;
 
-type Responding = BoxFuture<'static, Result<Bytes, NotServed>>;
-type Respond = dyn Fn(Bytes, Instant) -> Responding + Send + Sync;
+type Responding = BoxFuture<'static, Result<QueryOutput, NotServed>>;
+type Respond = dyn Fn(Bytes, Instant, OutputRoom) -> Responding + Send + Sync;
 
 /// The leader gives up on a query shortly before its deadline. The margin is the remaining time
 /// divided by this value, and at most [`MARGIN_MAX`]. The caller then learns in time that the
@@ -68,17 +68,24 @@ impl Queries {
     where
         F: Future<Output = Result<Bytes, String>> + Send + 'static,
     {
-        Self::with_deadline(move |query, _| respond(query).map_err(NotServed::NotNow))
+        Self::with_limits(move |query, _deadline, room| {
+            respond(query)
+                .map_ok(|output| room.admit(output))
+                .map_err(NotServed::NotNow)
+        })
     }
 
-    /// Works like [`Queries::new`], for a function that also receives the query's deadline.
+    /// Works like [`Queries::new`], for a function that also receives the query's deadline, and the
+    /// room for its output.
     #[doc(hidden)]
-    pub fn with_deadline<F>(respond: impl Fn(Bytes, Instant) -> F + Send + Sync + 'static) -> Self
+    pub fn with_limits<F>(
+        respond: impl Fn(Bytes, Instant, OutputRoom) -> F + Send + Sync + 'static,
+    ) -> Self
     where
-        F: Future<Output = Result<Bytes, NotServed>> + Send + 'static,
+        F: Future<Output = Result<QueryOutput, NotServed>> + Send + 'static,
     {
-        Self(Arc::new(move |query, deadline| {
-            respond(query, deadline).boxed()
+        Self(Arc::new(move |query, deadline, room| {
+            respond(query, deadline, room).boxed()
         }))
     }
 
@@ -90,7 +97,7 @@ impl Queries {
     ) -> Result<(Bytes, Reserved), MemberError> {
         let left = incoming.deadline.saturating_duration_since(Instant::now());
         let deadline = incoming.deadline - MARGIN_MAX.min(left / MARGIN_DIVISOR);
-        let run = || (self.0)(incoming.query.clone(), deadline);
+        let run = |room| (self.0)(incoming.query.clone(), deadline, room);
         let output = incoming.outputs.produce(incoming.from, group, run);
         match timeout_at(deadline, output).await {
             Ok(Ok(output)) => Ok(output),
