@@ -5,8 +5,8 @@
 //! That costs extra work only while queries produce their outputs faster than the link carries
 //! them.
 //!
-//! The thread that has run a query makes that decision itself. Otherwise the outputs of many threads
-//! would pile up until the runtime's workers find the time to look at them.
+//! A shard's query makes that decision on its own thread, through an [`OutputRoom`]. Otherwise the
+//! outputs of many threads would pile up until the runtime's workers receive them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -43,8 +43,8 @@ pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
 #[derive(Debug)]
 pub struct OutputRoom {
     budget: Arc<Semaphore>,
-    /// What was reserved for this run, because the output of the previous run did not fit.
-    reserved: Reserved,
+    /// The bytes that are reserved for this run, because the output of the previous run did not fit.
+    reserved_bytes: u32,
 }
 
 /// The output of a query after [`OutputRoom::admit`] has kept or dropped it.
@@ -54,7 +54,11 @@ pub struct QueryOutput(Admission);
 
 #[derive(Debug)]
 enum Admission {
+    /// The output is small, or has taken its own part of the budget.
     Kept { output: Bytes, reserved: Reserved },
+    /// The output uses the part of the budget that was reserved for its run.
+    FitsReservation(Bytes),
+    /// The budget had no room for the output.
     Dropped { bytes_needed: u32 },
 }
 
@@ -68,22 +72,27 @@ impl Outputs {
         query: impl Fn(OutputRoom) -> F,
     ) -> Result<(Bytes, Reserved), E> {
         let budget = self.rooms.get(peer, WAITING_BYTES_MAX);
-        let room_with = |reserved| OutputRoom {
+        let room_with = |reserved_bytes| OutputRoom {
             budget: Arc::clone(&budget),
-            reserved,
+            reserved_bytes,
         };
 
-        let mut latest = query(room_with(Reserved::default())).await?;
+        // The reservation stays in this future, so that a caller that gives up releases it. The
+        // query may keep its thread for much longer.
+        let mut for_rerun = Reserved::default();
+        let mut latest = query(room_with(0)).await?;
         loop {
             let bytes = match latest.0 {
                 Admission::Kept { output, reserved } => return Ok((output, reserved)),
+                Admission::FitsReservation(output) => return Ok((output, for_rerun)),
                 Admission::Dropped { bytes_needed } => bytes_needed,
             };
+            drop(for_rerun);
 
             let reruns = self.reruns.get((peer, group), RERUN_BYTES_MAX);
             let _share = reruns.acquire_many(bytes.min(RERUN_BYTES_MAX)).await;
-            let permit = Arc::clone(&budget).acquire_many_owned(bytes).await;
-            latest = query(room_with(Reserved(permit.ok()))).await?;
+            for_rerun = Reserved(Arc::clone(&budget).acquire_many_owned(bytes).await.ok());
+            latest = query(room_with(bytes)).await?;
         }
     }
 }
@@ -96,17 +105,15 @@ impl OutputRoom {
             return QueryOutput::small(output);
         }
 
-        let Self { budget, reserved } = self;
         let bytes_needed = u32::try_from(output.len()).unwrap_or(u32::MAX);
         let bytes_needed = bytes_needed.min(WAITING_BYTES_MAX);
         // Accept an output of up to twice the reserved size, because the state, and so the output,
         // may have changed since the first run.
-        if reserved.bytes() >= bytes_needed as usize / 2 {
-            return QueryOutput(Admission::Kept { output, reserved });
+        if self.reserved_bytes >= bytes_needed / 2 {
+            return QueryOutput(Admission::FitsReservation(output));
         }
-        drop(reserved);
 
-        match budget.try_acquire_many_owned(bytes_needed) {
+        match self.budget.try_acquire_many_owned(bytes_needed) {
             Ok(permit) => QueryOutput(Admission::Kept {
                 output,
                 reserved: Reserved(Some(permit)),
@@ -152,10 +159,6 @@ impl<K: Ord> Budgets<K> {
 }
 
 impl Reserved {
-    fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
-    }
-
     /// Returns `reply` as bytes that hold the reservation until the link has sent and dropped them.
     pub(super) fn attach(self, reply: Bytes) -> Bytes {
         match self.0 {
@@ -241,6 +244,34 @@ mod tests {
 
         let kept_outputs = Arc::strong_count(&document) - 1;
         assert_eq!(kept_outputs, WAITING_BYTES_MAX as usize / OUTPUT_BYTES);
+    }
+
+    #[tokio::test]
+    async fn abandoned_rerun_releases_its_reservation_while_the_query_still_runs() {
+        let outputs = Outputs::default();
+        let whole_budget = Bytes::from(vec![0; WAITING_BYTES_MAX as usize]);
+        let quick_query = |room: OutputRoom| ready(Ok::<_, ()>(room.admit(whole_budget.clone())));
+        let full = outputs.produce(2, GROUP, quick_query).await.unwrap();
+
+        // The second run never ends, and its thread keeps the room.
+        let room_on_thread = Cell::new(None);
+        let slow_query = |room: OutputRoom| {
+            if room.reserved_bytes == 0 {
+                quick_query(room).left_future()
+            } else {
+                room_on_thread.set(Some(room));
+                pending().right_future()
+            }
+        };
+        let mut slow = Box::pin(outputs.produce(2, GROUP, slow_query));
+        assert!(slow.as_mut().now_or_never().is_none());
+        drop(full);
+        assert!(slow.as_mut().now_or_never().is_none());
+        let _room = room_on_thread.take().unwrap();
+
+        drop(slow);
+        let other = outputs.produce(2, GroupId::new(2), quick_query);
+        assert!(other.now_or_never().is_some());
     }
 
     #[tokio::test]
