@@ -91,6 +91,8 @@ pub(super) struct HistoryCheck {
     contradictions: Arc<Contradictions>,
     /// Whether a task is confirming a suspected contradiction.
     is_confirming: Arc<AtomicBool>,
+    /// Whether the Raft has published its first metrics. Until then, they show no committed entries.
+    has_metrics: Arc<AtomicBool>,
 }
 
 impl HistoryCheck {
@@ -112,7 +114,22 @@ impl HistoryCheck {
         Ok(Self {
             contradictions,
             is_confirming: Arc::default(),
+            has_metrics: Arc::default(),
         })
+    }
+
+    /// Lets messages pass the check once the Raft, which must be running, has published its metrics.
+    pub(super) fn begin<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+        &self,
+        local: &LocalRaft<C, SM>,
+    ) {
+        let raft = Raft::clone(local);
+        let has_metrics = Arc::clone(&self.has_metrics);
+        local.origin.handle.task_owner().spawn(async move {
+            // A Raft publishes its metrics before it serves a request, and also when it fails.
+            drop(raft.with_raft_state(|_| ()).await);
+            has_metrics.store(true, Ordering::Release);
+        });
     }
 
     /// Refuses a message if one of its `log_ids` contradicts the committed entries of `raft`. Stops
@@ -123,9 +140,16 @@ impl HistoryCheck {
         vote: &VoteOf<C>,
         log_ids: &mut dyn Iterator<Item = LogIdOf<C>>,
     ) -> Result<(), Refusal> {
+        // Read the flag first, so that metrics from before it was set are never trusted.
+        let has_metrics = self.has_metrics.load(Ordering::Acquire);
         let committed = raft.now.borrow_watched().local_committed.clone();
         let Some(committed) = committed.map(entry_of::<C>) else {
-            return Ok(());
+            if has_metrics {
+                return Ok(());
+            }
+            // The leader retries, as it does if its message arrives before the group is registered.
+            let text = "the replica is starting";
+            return Err(Refusal::new(RefusalCode::UnknownGroup, text));
         };
 
         let is_contradicted = log_ids
