@@ -25,11 +25,11 @@ use crate::event::Event;
 use crate::frame::FrameKind;
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
-use crate::link::io::deadline::passed;
 use crate::link::lookups::Lookups;
 use crate::link::node::LocalNode;
 use crate::link::stats::{Counters, LastClose, LastRefusal, LinkState, UndecodableEntry};
 use crate::lock::lock;
+use crate::task::passed;
 use crate::{Dial, GroupId, UnreachableReason};
 
 /// A handle to a remote node. It is cheap to clone and does not keep the transport running.

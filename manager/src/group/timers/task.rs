@@ -2,7 +2,6 @@
 //! [`Leading`] or [`Following`] decide, and carries out the decision.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,8 +13,9 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftVote as _;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig, ServerState};
+use quicraft_transport::task::passed;
 use quicraft_transport::{NodeId, chance};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{AdaptiveTimers, hash};
 use crate::group::local_raft::{LocalRaft, matched, since_acked};
@@ -70,19 +70,13 @@ where
             continue;
         }
 
-        let due = async {
-            match next.at {
-                Some(at) => sleep_until(at).await,
-                None => pending().await,
-            }
-        };
         let is_running = tokio::select! {
             biased;
             changed = role_changes.changed() => changed.is_ok(),
             // The metrics also reveal calls that the application makes directly on the Raft.
             changed = all_changes.changed(), if next.wakes_on_use => changed.is_ok(),
             () = signals.woken() => true,
-            () = due => true,
+            () = passed(next.at) => true,
         };
         if !is_running {
             return;

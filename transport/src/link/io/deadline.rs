@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::frame::FrameHeader;
 use crate::limits::CALL_DEADLINE_DEFAULT;
@@ -23,12 +23,4 @@ pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
         ms => Duration::from_millis(u64::from(ms)),
     };
     arrived + timeout
-}
-
-/// Waits until `time`, or forever if it is `None`.
-pub(crate) async fn passed(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => std::future::pending().await,
-    }
 }

@@ -17,9 +17,10 @@ use super::call_slots::CallSlot;
 use crate::Refusal;
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::limits::CALLS_WAITING_MAX;
-use crate::link::io::deadline::{passed, remaining_ms};
+use crate::link::io::deadline::remaining_ms;
 use crate::link::io::send_queue::{Queued, SendQueue};
 use crate::lock::lock;
+use crate::task::passed;
 
 /// The number of low bits of a call ID that hold the call's slot index. The remaining 48 bits hold
 /// a call counter, which is large enough for the lifetime of any connection.

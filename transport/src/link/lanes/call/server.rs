@@ -23,12 +23,13 @@ use crate::limits::{
 };
 use crate::link::connection::Connection;
 use crate::link::io::budget::BudgetShare;
-use crate::link::io::deadline::{deadline, passed};
+use crate::link::io::deadline::deadline;
 use crate::link::io::send_queue::{Hold, Join, Queued, SendQueue};
 use crate::link::io::stream::{FrameReadError, FrameReader};
 use crate::link::lanes::response::{
     Response, busy, deadline_passed, dispatch, limit_response, response_frame, stop_code, too_large,
 };
+use crate::task::passed;
 
 /// The number of bytes after which the reader of a stream yields to other tasks.
 const YIELD_AFTER_BYTES: u64 = 2 * READ_CHUNK_BYTES_MAX as u64;

@@ -19,10 +19,10 @@ use crate::frame::{Frame, FrameKind, Lane};
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
 use crate::link::io::budget::{Budget, BudgetShare};
-use crate::link::io::deadline::passed;
 use crate::link::io::stream::{FrameReader, WriteStream};
 use crate::link::lanes::response::parse_response;
 use crate::link::request::Request;
+use crate::task::passed;
 
 /// The source of a transfer's bytes.
 type Source<'a> = &'a mut (dyn Stream<Item = io::Result<Bytes>> + Send + Unpin);
