@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::RaftManager;
 use crate::cluster::NodeActed;
-use crate::cluster::inspection::backup::write_backup;
+use crate::cluster::inspection::backup::{Coverage, write_backup};
 use crate::cluster::inspection::broadcast;
 use crate::cluster::operations::drain;
 use crate::data::backup::{BackupError, BackupProgress, BackupSummary};
@@ -337,12 +337,11 @@ impl RaftManager {
         let runtime = self
             .runtime()
             .map_err(|error| BackupError::Cluster(Box::new(error)))?;
-        let is_partial = false;
         write_backup(
             &runtime.cluster,
             &mut output,
             step_timeout,
-            is_partial,
+            Coverage::Complete,
             &mut progress,
         )
         .await
@@ -369,12 +368,11 @@ impl RaftManager {
         let runtime = self
             .runtime()
             .map_err(|error| BackupError::Cluster(Box::new(error)))?;
-        let is_partial = true;
         write_backup(
             &runtime.cluster,
             &mut output,
             step_timeout,
-            is_partial,
+            Coverage::Partial,
             &mut progress,
         )
         .await

@@ -22,13 +22,20 @@ use crate::data::backup::{
 use crate::plan::rank::Rank;
 use crate::{ClusterError, GroupName, GroupRecord};
 
-/// Writes a backup of the whole cluster to `output`. If `is_partial` is `true`, a group that no
-/// member can provide is left out, unless it is the meta group.
+/// The groups that a backup must contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    Complete,
+    /// A group that no member can provide is left out, unless it is the meta group.
+    Partial,
+}
+
+/// Writes a backup of the whole cluster to `output`.
 pub(crate) fn write_backup<'a>(
     cluster: &'a Cluster,
     mut output: &'a mut (dyn AsyncWrite + Send + Unpin),
     step_timeout: Duration,
-    is_partial: bool,
+    coverage: Coverage,
     mut progress: &'a mut (dyn FnMut(BackupProgress<'_>) + Send),
 ) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
     Box::pin(async move {
@@ -64,13 +71,13 @@ pub(crate) fn write_backup<'a>(
 
         let mut writer = Writer::start(&mut output, header, limit).await?;
         for (name, record) in groups {
-            let written = match snapshot(cluster, name, record, limit, is_partial).await {
+            let written = match snapshot(cluster, name, record, limit, coverage).await {
                 Ok(snapshot) => writer.group(snapshot, &mut progress).await,
                 // Skip a group that was deleted during the backup. If the meta group's snapshot
                 // still lists the group, the group is restored empty.
                 Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
                 Err(BackupError::Group { group, reason })
-                    if is_partial && Some(name) != state.meta.as_ref() =>
+                    if coverage == Coverage::Partial && Some(name) != state.meta.as_ref() =>
                 {
                     let head = GroupHead::empty(group, GroupId::new(record.id));
                     writer.leave_out(head, reason).await
@@ -107,7 +114,7 @@ async fn snapshot(
     name: &GroupName,
     record: &GroupRecord,
     limit: Duration,
-    is_partial: bool,
+    coverage: Coverage,
 ) -> Result<GroupSnapshot, BackupError> {
     // The group may have moved since the backup began.
     let state = cluster.meta.state();
@@ -126,7 +133,7 @@ async fn snapshot(
     let is_majority_down = down * 2 > record.voters.len();
     // Fail immediately. Otherwise each member would first wait for a leader, and that delay could
     // repeat for many groups.
-    if is_partial && is_majority_down {
+    if coverage == Coverage::Partial && is_majority_down {
         return Err(BackupError::Group {
             group: name.clone(),
             reason: "most of its voters are down".to_owned(),
