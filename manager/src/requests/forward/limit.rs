@@ -108,18 +108,16 @@ impl Limit {
         let (Some(longest), Some(latest)) = (self.longest, self.latest) else {
             return Duration::ZERO;
         };
-        let with_margin = |latency: Duration| {
-            let expected = self.overdue.clamp(latency, longest.latency * 2);
-            // The margin is half of the expected latency.
-            expected * 3 / 2
-        };
-        let reserve = with_margin(longest.latency).min(max);
+        let expected = |latency: Duration| self.overdue.clamp(latency, longest.latency * 2);
+        // The margin is wide, because the latency on a saturated path depends on how many streams
+        // share it at the moment. It costs no throughput, as a newer proposal takes the room.
+        let reserve = (expected(longest.latency) * 2).min(max);
 
         // Use a shorter reserve if this one would refuse every waiting proposal, which means that a
         // burst has ended. The latency is then unlikely to rise above its peak, and no other
         // proposal could use the room.
         if self.last_deadline.is_some_and(|last| last <= now + reserve) {
-            let shorter = longest.latency.max(with_margin(latest.latency));
+            let shorter = longest.latency.max(expected(latest.latency) * 3 / 2);
             return shorter.min(max);
         }
         reserve
@@ -252,23 +250,23 @@ mod tests {
     #[test]
     fn reserve_covers_the_longest_recent_latency() {
         let latencies = [(600, 0), (200, 1_200), (400, 1_201)];
-        assert_eq!(reserves(latencies), [900, 900, 600]);
+        assert_eq!(reserves(latencies), [1_200, 1_200, 800]);
     }
 
     #[test]
     fn end_of_a_burst_needs_no_margin_above_an_earlier_peak() {
         let now = Instant::now();
         let mut limit = after_a_peak(now);
-        limit.record_waiting(now + 2_100 * MS);
+        limit.record_waiting(now + 2_800 * MS);
         assert_eq!(limit.reserve(Duration::MAX, now), 1_400 * MS);
 
         limit.update(sample(1, 1_200, false), 1, now);
         assert_eq!(limit.reserve(Duration::MAX, now), 1_800 * MS);
 
         // One proposal that has the whole reserve left shows that the load continues.
-        limit.record_waiting(now + 2_101 * MS);
-        limit.record_waiting(now + 2_100 * MS);
-        assert_eq!(limit.reserve(Duration::MAX, now), 2_100 * MS);
+        limit.record_waiting(now + 2_801 * MS);
+        limit.record_waiting(now + 2_800 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, now), 2_800 * MS);
     }
 
     /// Returns a limit whose latency has fallen from 1.4 s to 0.9 s.
@@ -300,7 +298,7 @@ mod tests {
     #[test]
     fn pause_of_the_process_is_forgotten_after_a_second() {
         let latencies = [(8_000, 0), (2, 1_000), (4, 1_001)];
-        assert_eq!(reserves(latencies), [12_000, 12_000, 6]);
+        assert_eq!(reserves(latencies), [16_000, 16_000, 8]);
     }
 
     #[test]
@@ -308,7 +306,7 @@ mod tests {
         let mut limit = Limit::default();
         limit.update(sample(1, 2_000, false), 1, Instant::now());
         limit.relax();
-        assert_eq!(limit.reserve(Duration::MAX, Instant::now()), 3_000 * MS);
+        assert_eq!(limit.reserve(Duration::MAX, Instant::now()), 4_000 * MS);
     }
 
     #[test]
@@ -329,6 +327,6 @@ mod tests {
             limit.update(sample, 1, now);
             limit.reserve(Duration::MAX, now).as_millis()
         });
-        assert_eq!(reserves, [900, 900, 1_350, 1_800, 900]);
+        assert_eq!(reserves, [1_200, 1_200, 1_800, 2_400, 1_200]);
     }
 }
