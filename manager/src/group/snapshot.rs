@@ -100,6 +100,10 @@ where
         }
         Covers::Applied => {
             group.check_serving()?;
+            // The metrics of a Raft that is starting are empty until it has served a request.
+            let started = raft.with_raft_state(|_| ()).await;
+            started.map_err(|error| error.to_string())?;
+
             let metrics = raft.now.borrow_watched();
             // A caller that asks again gets the snapshot that its first request has caused.
             if raft.copies.as_ref().is_some_and(Copies::is_preparing) {
