@@ -9,7 +9,7 @@ use quicraft::testing::TestCluster;
 use quicraft::transport::{NodeId, RestoreState};
 use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{PATIENCE, assert_error, eventually};
 
@@ -152,7 +152,8 @@ async fn contradicted_replica_is_rebuilt_only_from_a_named_source_and_can_be_rec
     let mut cluster = forked_without_node_1().await;
     cluster.restart(1).await.unwrap();
     forget(cluster.node(1), &[2, 3]);
-    let failure = cluster.node(1).failed().await;
+    let failed = timeout(PATIENCE, cluster.node(1).failed());
+    let failure = failed.await.expect("the contradiction is noticed");
     assert_error(
         &failure,
         ErrorKind::ShardFailed,

@@ -2,6 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use openraft::errors::RPCError;
+use openraft::network::{RPCOption, RaftNetworkV2 as _};
+use openraft::raft::AppendEntriesRequest;
+use openraft::testing::log_id;
+use openraft::{BasicNode, RaftNetworkFactory as _, Vote};
+use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -118,4 +125,41 @@ async fn for_all_groups_limits_concurrency_and_sorts_its_results() {
     assert_eq!(most.load(Ordering::SeqCst), 3);
     let outcomes = results.into_iter().map(|it| (it.group, it.result.is_ok()));
     assert!(outcomes.eq((0..10).map(|shard| (orders(shard), shard != 3))));
+}
+
+/// Protocol rule M21. A restarted leader stores a vote before it publishes any metrics, so a slow disk
+/// keeps its committed entries hidden from the check for a while.
+#[tokio::test(start_paused = true)]
+async fn contradicting_append_is_refused_while_the_replica_starts() {
+    let cluster = configured(4, |config| config.timing = Timing::Fixed).await;
+    let node = cluster.leader().await;
+    cluster.write(node, "committed").await;
+    cluster.replica(node).log.set_flush_delay(10 * SECOND);
+    drop(timeout(SECOND, cluster.try_write(node, "unflushed")).await);
+    cluster.manager(node).stop_group(&orders(0)).await.unwrap();
+    cluster.open(node, 0).await.unwrap();
+
+    // Node 4 has no replica, and acts as the leader of another history.
+    let handle = cluster.node(4).transport.handle();
+    let mut factory: RaftFactory<TypeConfig, MemorySnapshots> =
+        RaftFactory::new(&handle, GroupId::new(1), MemorySnapshots::new());
+    let mut network = factory.new_client(node, &BasicNode::default()).await;
+    let mut send_forked_append = async || {
+        let request = AppendEntriesRequest::<TypeConfig> {
+            vote: Vote::new_committed(1_000_000, 4),
+            prev_log_id: Some(log_id::<TypeConfig>(1_000_000, 4, 1)),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        network.append_entries(request, RPCOption::new(LIMIT)).await
+    };
+
+    assert_matches!(send_forked_append().await, Err(RPCError::Unreachable(_)));
+    // Without the refusal, the call would have waited for the first metrics.
+    assert_eq!(cluster.status(node).last_log_index, None);
+
+    until!(cluster.status(node).last_log_index.is_some());
+    send_forked_append().await.unwrap_err();
+    until!(cluster.status(node).failure.is_some());
+    assert!(cluster.status(node).failure.unwrap().contains("only copy"));
 }
