@@ -58,6 +58,9 @@ const RECURSIVE_STEP_COST: u32 = 5;
 const ROW_BYTES_PER_STEP: u32 = 16;
 /// The number of free pages that one transaction returns to the disk.
 const VACUUM_PAGES: u32 = 256;
+/// How much the database may outgrow its file, in bytes. SQLite normally moves the write-ahead log to
+/// that file at half of this size.
+const UNALLOCATED_BYTES_MAX: u64 = 8 << 20;
 
 /// `auto_vacuum` also gives each table the same root page on every replica.
 const SETUP: &str = "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL;
@@ -516,6 +519,13 @@ fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
     }
 }
 
+/// Returns the size of the database, including the new pages that are still in the write-ahead log.
+fn database_bytes(sql: &Connection) -> Result<u64> {
+    let pages: u32 = sql.query_one("PRAGMA page_count", [], |row| row.get(0))?;
+    let page_bytes: u32 = sql.query_one("PRAGMA page_size", [], |row| row.get(0))?;
+    Ok(u64::from(pages) * u64::from(page_bytes))
+}
+
 /// Moves the write-ahead log to the database file. Returns 0, or the log's size if a reader prevents that.
 fn move_wal(sql: &Connection) -> Result<u64> {
     let page_bytes: u32 = sql.query_one("PRAGMA page_size", [], |row| row.get(0))?;
@@ -583,6 +593,8 @@ pub(crate) struct Database {
     /// The database file. Closing any handle to it would release SQLite's locks, so this one stays
     /// open for longer than the connection.
     file: Arc<Mutex<File>>,
+    /// A second handle that appends to the database file, because a copy locks `file` for a long time.
+    file_end: File,
     cache_kib: u32,
     progress: Arc<Mutex<Progress>>,
     /// The scripts that have succeeded in the open transaction, with their times.
@@ -595,6 +607,8 @@ pub(crate) struct Checkpoint {
     /// The part of the write-ahead log that the transaction sees.
     wal: io::Take<File>,
     file: Arc<Mutex<File>>,
+    /// The size of the database in the transaction. The file may grow beyond it.
+    database_bytes: u64,
 }
 
 impl Database {
@@ -723,6 +737,25 @@ impl Database {
             }
             sql.pragma(None, "incremental_vacuum", VACUUM_PAGES, |_| Ok(()))?;
         }
+        self.allocate_new_pages(&sql)
+    }
+
+    /// Appends zeros to the database file in place of the new pages that wait in the write-ahead log.
+    ///
+    /// The log cannot move while a digest or a copy reads the database, which may take minutes. Its
+    /// new pages then need their space a second time, all at once. Taking that space now lets the node
+    /// refuse writes in time. SQLite ignores the zeros, and later overwrites or truncates them.
+    fn allocate_new_pages(&self, sql: &Connection) -> Local<()> {
+        let missing_bytes = database_bytes(sql)?.saturating_sub(self.file_end.metadata()?.len());
+        if missing_bytes <= UNALLOCATED_BYTES_MAX {
+            return Ok(());
+        }
+        // If more is missing than the log holds, the file has been truncated. Zeros would keep SQLite
+        // from reporting that.
+        let wal = self.path.with_extension("sqlite-wal");
+        if missing_bytes <= wal.metadata()?.len() {
+            io::copy(&mut io::repeat(0).take(missing_bytes), &mut &self.file_end)?;
+        }
         Ok(())
     }
 }
@@ -768,6 +801,7 @@ impl StreamingStateMachine for Database {
             _reader: self.reader().map_err(io::Error::other)?,
             wal: File::open(self.path.with_extension("sqlite-wal"))?.take(wal_bytes),
             file: Arc::clone(&self.file),
+            database_bytes: database_bytes(&sql).map_err(io::Error::other)?,
         })
     }
 
@@ -777,7 +811,8 @@ impl StreamingStateMachine for Database {
         io::copy(&mut checkpoint.wal, output)?;
         let mut file = lock(&checkpoint.file);
         file.rewind()?;
-        io::copy(&mut io::BufReader::with_capacity(1 << 20, &*file), output)?;
+        let pages = (&*file).take(checkpoint.database_bytes);
+        io::copy(&mut io::BufReader::with_capacity(1 << 20, pages), output)?;
         Ok(())
     }
 
@@ -808,6 +843,7 @@ impl DurableStateMachine for Database {
         Ok(Self {
             sql: Mutex::new(sql),
             file: Arc::new(Mutex::new(File::open(&path)?)),
+            file_end: File::options().append(true).open(&path)?,
             path,
             cache_kib,
             progress,

@@ -266,6 +266,83 @@ async fn large_delete_shrinks_the_file_without_filling_the_wal() {
     cluster.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn new_pages_take_their_disk_space_while_a_reader_holds_the_wal() {
+    let declare = |node: NodeBuilder| {
+        // A comparison in the background would be another reader.
+        let node = node.configure_manager(|config| config.compare_interval = None);
+        node.durable_shards::<Database>("sql", 1, 1_024)
+    };
+    let mut cluster = TestCluster::start(1, declare).await.unwrap();
+    let writer = shard(cluster.node(1));
+    writer
+        .propose(script("CREATE TABLE t (v)"))
+        .await
+        .unwrap()
+        .unwrap();
+
+    let checkpoint = writer.read(Database::checkpoint).await.unwrap().unwrap();
+    let add_one_mib = format!("{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256");
+    for _ in 0..30 {
+        writer.propose(script(&add_one_mib)).await.unwrap().unwrap();
+    }
+    // The read waits for the commit.
+    writer.read(|_| ()).await.unwrap();
+    let file = cluster.directory(1).join("state/2.durable/data.sqlite");
+    let file_mib = fs::metadata(file).unwrap().len() >> 20;
+    assert!(file_mib >= 30 - 8, "{file_mib} MiB");
+
+    // The allocated space harms neither a copy of the older state nor a restart.
+    let count = script("SELECT count(*) FROM t");
+    let check = script("PRAGMA quick_check");
+    let mut bytes = Vec::new();
+    Database::save(checkpoint, &mut bytes).unwrap();
+    assert!(bytes.len() < 1 << 20, "{} bytes", bytes.len());
+    let target = tempfile::tempdir().unwrap();
+    let mut copy = open(target.path());
+    copy.load(&mut &bytes[..]).unwrap();
+    assert_eq!(value(copy.query(&count)), Value::Integer(0));
+    apply(&mut copy, &add_one_mib).unwrap();
+    assert_eq!(value(copy.query(&check)), text("ok"));
+
+    cluster.kill(1).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    let restarted = shard(cluster.node(1));
+    let read = move |database: &Database| [count, check].map(|query| value(database.query(&query)));
+    let values = restarted.read(read).await.unwrap();
+    assert_eq!(values, [Value::Integer(30 * 256), text("ok")]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn truncated_database_is_not_filled_up_with_zeros() {
+    let declare = |node: NodeBuilder| {
+        let node = node.configure_manager(|config| config.compare_interval = None);
+        // With a large cache, the write below reads no page from the file.
+        node.durable_shards::<Database>("sql", 1, 65_536)
+    };
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let writer = shard(cluster.node(1));
+    let add_one_mib = format!("{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256");
+    writer
+        .propose(script("CREATE TABLE t (v)"))
+        .await
+        .unwrap()
+        .unwrap();
+    for _ in 0..30 {
+        writer.propose(script(&add_one_mib)).await.unwrap().unwrap();
+    }
+    drop(writer.read(Database::checkpoint).await.unwrap().unwrap());
+
+    let file = cluster.directory(1).join("state/2.durable/data.sqlite");
+    fs::write(&file, []).unwrap();
+    // The shard may notice the damage at any point, and stop.
+    drop(writer.propose(script(&add_one_mib)).await);
+    let copied = writer.read(Database::checkpoint).await;
+    assert!(!matches!(copied, Ok(Ok(_))), "the damage is not noticed");
+    assert_eq!(fs::metadata(file).unwrap().len(), 0);
+}
+
 #[test]
 fn recursion_over_a_cycle_is_refused_however_fast_its_rows_grow() {
     let directory = tempfile::tempdir().unwrap();
