@@ -24,7 +24,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use quicraft::testing::TestCluster;
-use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
+use quicraft::{
+    Bookmark, Context, Digest, DurableStateMachine, NodeBuilder, Queryable, StreamingStateMachine,
+};
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::functions::FunctionFlags;
@@ -881,7 +883,7 @@ impl Queryable for Database {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut cluster = TestCluster::start(4, |node| {
+    let mut cluster = TestCluster::start(4, |node: NodeBuilder| {
         let cache_kib = 8_192;
         node.durable_shards::<Database>("sql", 1, cache_kib)
             .queries::<Database>()
