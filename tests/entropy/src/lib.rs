@@ -5,6 +5,9 @@
 //! `getrandom` system call. An executable that links this crate overrides the two functions of the C
 //! library through which they make that call. This works only on Linux. Elsewhere, [`seed`] has no
 //! effect.
+//!
+//! In a test executable that links this crate, the thread of each test is seeded automatically, and a
+//! failure shows the seed. Set `QUICRAFT_SEED` to repeat it.
 
 use std::cell::Cell;
 

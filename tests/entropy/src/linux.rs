@@ -2,9 +2,13 @@
 
 use std::ffi::{c_long, c_uint, c_void};
 use std::sync::atomic::{AtomicPtr, Ordering};
-use std::{mem, ptr};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{env, mem, ptr, thread};
 
 use crate::STATE;
+
+/// The environment variable that sets the seed of every test.
+const SEED_VARIABLE: &str = "QUICRAFT_SEED";
 
 type Syscall = unsafe extern "C" fn(c_long, ...) -> c_long;
 
@@ -15,6 +19,26 @@ fn next() -> Option<u64> {
     let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     Some(mixed ^ (mixed >> 31))
+}
+
+/// Seeds the current thread if it runs a test, and prints the seed, which the test shows if it fails.
+///
+/// A test cannot call [`crate::seed`] early enough, because `#[tokio::test]` creates its runtime first.
+fn seed_if_test() {
+    // The test runner names each thread after the path of its test.
+    let thread = thread::current();
+    if !thread.name().is_some_and(|name| name.contains("::")) {
+        return;
+    }
+    let seed = match env::var(SEED_VARIABLE) {
+        Ok(text) => text.parse().expect("the seed is a number"),
+        Err(_) => {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH);
+            u64::from(now.unwrap_or_default().subsec_nanos())
+        }
+    };
+    println!("{SEED_VARIABLE}={seed}");
+    crate::seed(seed);
 }
 
 /// Returns the C library's `syscall`. A lock cannot guard the lookup, because locks call `syscall`.
@@ -43,6 +67,9 @@ unsafe extern "C" fn syscall(
     fifth: usize,
     sixth: usize,
 ) -> c_long {
+    if number == libc::SYS_getrandom && STATE.get().is_none() {
+        seed_if_test();
+    }
     if number != libc::SYS_getrandom || STATE.get().is_none() {
         // SAFETY: The caller has provided valid arguments for this system call.
         return unsafe { original()(number, first, second, third, fourth, fifth, sixth) };
@@ -81,5 +108,11 @@ mod tests {
             let (one, other) = (choices(one), choices(other));
             assert!(one[0] != other[0] && one[1] != other[1]);
         }
+    }
+
+    #[test]
+    fn thread_of_a_test_is_seeded_by_its_first_random_number() {
+        rand::random::<u64>();
+        assert!(crate::STATE.get().is_some());
     }
 }

@@ -51,6 +51,8 @@ use assert_matches::assert_matches;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt as _, StreamExt as _};
+// Linking this crate seeds every test.
+use quicraft_entropy as _;
 use quicraft_tests::cluster::*;
 use quicraft_tests::raft::{Disk, Machine, MemLog, RaftNode, TypeConfig, config};
 use quicraft_tests::sim::*;
