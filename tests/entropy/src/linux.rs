@@ -2,7 +2,6 @@
 
 use std::ffi::{c_long, c_uint, c_void};
 use std::sync::atomic::{AtomicPtr, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 use std::{env, mem, ptr, thread};
 
 use crate::STATE;
@@ -32,13 +31,19 @@ fn seed_if_test() {
     }
     let seed = match env::var(SEED_VARIABLE) {
         Ok(text) => text.parse().expect("the seed is a number"),
-        Err(_) => {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH);
-            u64::from(now.unwrap_or_default().subsec_nanos())
-        }
+        Err(_) => system_seed(),
     };
     println!("{SEED_VARIABLE}={seed}");
     crate::seed(seed);
+}
+
+/// Returns a random number from the operating system.
+fn system_seed() -> u64 {
+    let mut bytes = [0_u8; 4];
+    let flags: c_uint = 0;
+    // SAFETY: `bytes` is writable, and has the length that is passed.
+    unsafe { original()(libc::SYS_getrandom, bytes.as_mut_ptr(), bytes.len(), flags) };
+    u64::from(u32::from_le_bytes(bytes))
 }
 
 /// Returns the C library's `syscall`. A lock cannot guard the lookup, because locks call `syscall`.
