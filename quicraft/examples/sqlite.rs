@@ -748,17 +748,23 @@ impl Database {
     /// new pages then need their space a second time, all at once. Taking that space now lets the node
     /// refuse writes in time. SQLite ignores the zeros, and later overwrites or truncates them.
     fn allocate_new_pages(&self, sql: &Connection) -> Local<()> {
-        let missing_bytes = database_bytes(sql)?.saturating_sub(self.file_end.metadata()?.len());
-        if missing_bytes <= UNALLOCATED_BYTES_MAX {
+        if self.unallocated_bytes(sql)? <= UNALLOCATED_BYTES_MAX {
             return Ok(());
         }
+        let wal_bytes = move_wal(sql)?;
+        let missing_bytes = self.unallocated_bytes(sql)?;
         // If more is missing than the log holds, the file has been truncated. Zeros would keep SQLite
         // from reporting that.
-        let wal = self.path.with_extension("sqlite-wal");
-        if missing_bytes <= wal.metadata()?.len() {
+        if missing_bytes <= wal_bytes {
             io::copy(&mut io::repeat(0).take(missing_bytes), &mut &self.file_end)?;
         }
         Ok(())
+    }
+
+    /// Returns how much larger the database is than its file.
+    fn unallocated_bytes(&self, sql: &Connection) -> Local<u64> {
+        let file_bytes = self.file_end.metadata()?.len();
+        Ok(database_bytes(sql)?.saturating_sub(file_bytes))
     }
 }
 

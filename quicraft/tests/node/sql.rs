@@ -329,18 +329,24 @@ async fn truncated_database_is_not_filled_up_with_zeros() {
         .await
         .unwrap()
         .unwrap();
+    // The reader makes the file of the write-ahead log larger than the damage below.
+    let reader = writer.read(Database::checkpoint).await.unwrap().unwrap();
     for _ in 0..30 {
         writer.propose(script(&add_one_mib)).await.unwrap().unwrap();
     }
+    drop(reader);
+    // This moves the log to the database file.
     drop(writer.read(Database::checkpoint).await.unwrap().unwrap());
 
-    let file = cluster.directory(1).join("state/2.durable/data.sqlite");
-    fs::write(&file, []).unwrap();
+    let path = cluster.directory(1).join("state/2.durable/data.sqlite");
+    let file = fs::File::options().write(true).open(path).unwrap();
+    let truncated_bytes = 18 << 20;
+    file.set_len(truncated_bytes).unwrap();
     // The shard may notice the damage at any point, and stop.
     drop(writer.propose(script(&add_one_mib)).await);
     let copied = writer.read(Database::checkpoint).await;
     assert!(!matches!(copied, Ok(Ok(_))), "the damage is not noticed");
-    assert_eq!(fs::metadata(file).unwrap().len(), 0);
+    assert_eq!(file.metadata().unwrap().len(), truncated_bytes);
 }
 
 #[test]
