@@ -745,8 +745,8 @@ impl Database {
     /// Appends zeros to the database file in place of the new pages that wait in the write-ahead log.
     ///
     /// The log cannot move while a digest or a copy reads the database, which may take minutes. Its
-    /// new pages then need their space a second time, all at once. Taking that space now lets the node
-    /// refuse writes in time. SQLite ignores the zeros, and later overwrites or truncates them.
+    /// new pages then need their space a second time when the log moves. Allocating that space now lets
+    /// the node refuse writes in time. SQLite ignores the zeros, and later overwrites or truncates them.
     fn allocate_new_pages(&self, sql: &Connection) -> Local<()> {
         if self.unallocated_bytes(sql)? <= UNALLOCATED_BYTES_MAX {
             return Ok(());

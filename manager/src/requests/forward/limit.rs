@@ -110,7 +110,7 @@ impl Limit {
         };
         let expected = |latency: Duration| self.overdue.clamp(latency, longest.latency * 2);
         // The margin is wide, because the latency on a saturated path depends on how many streams
-        // share it at the moment. It costs no throughput, as a newer proposal takes the room.
+        // share it at the moment. While the overload lasts, a newer proposal is sent instead.
         let reserve = (expected(longest.latency) * 2).min(max);
 
         // Use a shorter reserve if this one would refuse every waiting proposal, which means that a
