@@ -237,6 +237,29 @@ fn restored_nodes_are_admitted_everywhere_before_their_restore_is_finished() {
 }
 
 #[test]
+fn restored_node_is_admitted_everywhere_before_a_dead_node_is_given_up() {
+    let steps_if_lost = |unlinked: &[u64]| {
+        let change = |id, node: &mut Value| {
+            with_symptom(&[2], "restored")(id, node);
+            if id == 1 {
+                node["unlinked"] = json!(unlinked);
+            }
+        };
+        let voters = with_voters(&["storing", "storing", "down"]);
+        let diagnosis = diagnose_with(1, &[3], change, voters);
+        advice_for(&diagnosis, "not responding").if_lost
+    };
+    let mut expected = vec![
+        Step::FinishRestore { on: [2].into() },
+        Step::Replace { nodes: [3].into() },
+    ];
+    assert_eq!(steps_if_lost(&[3]), expected);
+
+    expected.insert(0, Step::Await { nodes: [2].into() });
+    assert_eq!(steps_if_lost(&[2, 3]), expected);
+}
+
+#[test]
 fn advice_for_a_dead_node_expects_an_outdated_one_back() {
     let diagnosis = diagnose(5, &[4, 5], |id, node| {
         if id == 4 {

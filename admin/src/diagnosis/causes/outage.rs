@@ -5,7 +5,7 @@
 //! node that is expected back has returned. If fixing a running node could make that step
 //! unnecessary, the fix is advised first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
@@ -183,10 +183,11 @@ impl<'a> Outage<'a> {
         } else {
             nodes.clone()
         };
-        if is_down && !self.returning.is_empty() {
-            advice.if_lost.push(Step::Await {
-                nodes: self.returning.clone(),
-            });
+        // A restore cannot be finished, and the node cannot catch up, while a peer refuses it.
+        let mut awaited = self.returning.clone();
+        awaited.extend(self.readmissions().into_keys());
+        if is_down && !awaited.is_empty() {
+            advice.if_lost.push(Step::Await { nodes: awaited });
         }
         let broken = self.needed_broken();
         if !broken.is_empty() {
@@ -202,7 +203,11 @@ impl<'a> Outage<'a> {
 
     /// Returns the advice for the nodes that have been restored.
     pub(super) fn advice_for_restored(&self) -> Advice {
-        if let Some(step) = self.readmission() {
+        if let Some((node, peers)) = self.readmissions().pop_first() {
+            let step = Step::Forget {
+                nodes: [node].into(),
+                on: peers,
+            };
             return step.into();
         }
         if self.unserved().next().is_none() {
@@ -231,9 +236,10 @@ impl<'a> Outage<'a> {
         }
     }
 
-    /// Returns the step that readmits a restored node: running `quicraft forget` on each responding
-    /// node that has no link to it.
-    fn readmission(&self) -> Option<Step> {
+    /// Returns the restored nodes that still have to be readmitted, each with the responding nodes
+    /// that have no link to it.
+    fn readmissions(&self) -> BTreeMap<u64, BTreeSet<u64>> {
+        let mut readmissions = BTreeMap::new();
         for node in self.overview.responding_nodes() {
             if !self.restored.contains(&node.node) {
                 continue;
@@ -247,13 +253,10 @@ impl<'a> Outage<'a> {
                 .map(|peer| peer.node)
                 .collect();
             if !unlinked_peers.is_empty() {
-                return Some(Step::Forget {
-                    nodes: [node.node].into(),
-                    on: unlinked_peers,
-                });
+                readmissions.insert(node.node, unlinked_peers);
             }
         }
-        None
+        readmissions
     }
 }
 
