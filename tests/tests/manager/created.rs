@@ -302,3 +302,22 @@ async fn node_is_removed_only_after_bootstrapping_its_groups() {
     removed.unwrap();
     until!(cluster.hosts(0) == [1, 2]);
 }
+
+/// The creation reads the members some round trips before it records the groups. The addition
+/// is recorded before, during and after that time.
+#[tokio::test(start_paused = true)]
+async fn new_family_includes_a_node_that_is_added_concurrently() {
+    let family = ShardFamily::new("orders", 1).unwrap();
+    for delay in (0..12).map(|step| step * ROUND_TRIP / 2) {
+        let mut cluster = ManagedCluster::of(3, 0).await;
+        cluster.manager(1).activate_release(soon()).await.unwrap();
+        cluster.begin(4).await;
+        let create = async {
+            sleep(delay).await;
+            let created = cluster.manager(1).create_family(&family, soon()).await;
+            created.unwrap();
+        };
+        join!(create, cluster.add(2, 4));
+        until!(cluster.voters(1, &orders(0)) == [1, 2, 3, 4]);
+    }
+}

@@ -87,38 +87,46 @@ pub(crate) fn create_family<'a>(
             return Err(cluster.progress.not_formed(started));
         }
 
-        let state = cluster.current_state(deadline).await?;
-        let missing: Vec<_> = names
-            .iter()
-            .filter(|name| !state.groups.contains_key(name))
-            .cloned()
-            .collect();
-        if !missing.is_empty() {
-            let nodes: Vec<_> = state.admitted().map(|entry| entry.record.node).collect();
-            let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
-            let groups = place(Inputs::new(&state, &table), &missing)
-                .map_err(|nodes| ClusterError::NoMajority { nodes })?;
-
-            let create = OperationCommand::Create(groups.clone());
-            let is_recorded = if state.records_operations() {
-                record_if_fits(cluster, create, deadline).await?
-            } else {
-                false
-            };
-            if !is_recorded {
-                let mut commands: Vec<_> =
-                    groups.into_iter().map(MetaCommand::CreateGroup).collect();
-                // Create the last group first, because other nodes derive the size of the family
-                // from its shard number.
-                let last = commands.pop();
-                if let Some(last) = last {
-                    record_all(cluster, vec![last], deadline).await?;
-                }
-                record_all(cluster, commands, deadline).await?;
+        // The command has no effect if a node is added between reading the state and recording the
+        // groups, so repeat both until the groups exist.
+        loop {
+            let state = cluster.current_state(deadline).await?;
+            let missing: Vec<_> = names
+                .iter()
+                .filter(|name| !state.groups.contains_key(name))
+                .cloned()
+                .collect();
+            if missing.is_empty() {
+                return await_bootstrap(cluster, &names, started, deadline).await;
             }
+            place_and_record(cluster, &state, &missing, deadline).await?;
         }
-        await_bootstrap(cluster, &names, started, deadline).await
     })
+}
+
+/// Chooses the voters of the new groups `names` from the nodes in `state`, and records the groups.
+async fn place_and_record(
+    cluster: &Cluster,
+    state: &MetaState,
+    names: &[GroupName],
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let nodes: Vec<_> = state.admitted().map(|entry| entry.record.node).collect();
+    let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
+    let groups = place(Inputs::new(state, &table), names)
+        .map_err(|nodes| ClusterError::NoMajority { nodes })?;
+
+    let create = OperationCommand::Create(groups.clone());
+    if state.records_operations() && record_if_fits(cluster, create, deadline).await? {
+        return Ok(());
+    }
+    let mut commands: Vec<_> = groups.into_iter().map(MetaCommand::CreateGroup).collect();
+    // Create the last group first, because other nodes derive the size of the family from its shard
+    // number.
+    if let Some(last) = commands.pop() {
+        record_all(cluster, vec![last], deadline).await?;
+    }
+    record_all(cluster, commands, deadline).await
 }
 
 /// Records a command for many groups. Returns `false` if it does not fit into one log entry.

@@ -6,7 +6,7 @@ use quicraft_transport::GroupId;
 
 use super::Inputs;
 use super::model::{Load, Model};
-use crate::data::meta::{MetaState, NUMBERS_END, NodeStanding};
+use crate::data::meta::{MetaState, NUMBERS_END};
 use crate::observation::peers::Disk;
 use crate::plan::rank::Rank;
 use crate::{GroupName, NewGroup};
@@ -83,7 +83,7 @@ impl<'a> Placer<'a> {
         let nodes = &self.model.nodes;
         let factor = self.state.replication_factor(name);
         let mut candidates: BTreeSet<usize> = (0..nodes.len())
-            .filter(|&node| self.joins_new_groups(nodes[node].id))
+            .filter(|&node| self.state.joins_new_groups(nodes[node].id))
             .filter(|&node| factor.is_none() || nodes[node].is_eligible)
             .collect();
 
@@ -133,24 +133,5 @@ impl<'a> Placer<'a> {
 
     fn is_available(&self, id: u64) -> bool {
         self.model.table.is_up(id) && self.model.table.disk(id) != Disk::Stalled
-    }
-
-    fn joins_new_groups(&self, id: u64) -> bool {
-        if self.state.is_vacating(id) {
-            return false;
-        }
-        match self.state.standing(id) {
-            Some(NodeStanding::Member) => true,
-            // A node that is being added to every group must not miss the new ones.
-            Some(NodeStanding::Joining) => {
-                self.state.operations.adds_everywhere(id)
-                    || self
-                        .state
-                        .groups
-                        .values()
-                        .any(|group| group.voters.contains(&id))
-            }
-            Some(NodeStanding::Leaving | NodeStanding::Removed) | None => false,
-        }
     }
 }

@@ -6,6 +6,10 @@ use super::{
 use crate::GroupName;
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup, NodeStanding};
 
+/// The first protocol version in which [`OperationCommand::Create`] has no effect if it leaves out a
+/// member. Before that, a command must have the same effect as on older nodes.
+const CREATE_CHECKS_SINCE: u16 = 9;
+
 impl Operations {
     fn push(&mut self, intent: Intent) -> Result<(), MetaRefusal> {
         if self.running.len() >= RUNNING_MAX {
@@ -281,10 +285,23 @@ impl MetaState {
             return Ok(());
         };
         let family = first.name.family().to_owned();
+        // A node may have been added since the proposer chose the voters. Nothing would give it a
+        // replica later, so the proposer has to choose again.
+        if self.protocol >= Some(CREATE_CHECKS_SINCE)
+            && new.iter().any(|group| self.omits_member(group))
+        {
+            return Ok(());
+        }
         for group in new {
             self.apply_change(&MetaCommand::CreateGroup(group.clone()))?;
         }
         self.operations.push(Intent::Create { family })
+    }
+
+    /// Returns whether `group` has no replication factor, and yet leaves out a member.
+    fn omits_member(&self, group: &NewGroup) -> bool {
+        let is_omitted = |node: &u64| !group.voters.contains(node) && self.joins_new_groups(*node);
+        self.replication_factor(&group.name).is_none() && self.nodes.keys().any(is_omitted)
     }
 
     fn retire_all(&mut self, groups: &[(GroupName, u64)]) -> Result<(), MetaRefusal> {

@@ -114,7 +114,8 @@ pub enum OperationCommand {
         /// The way in which the operation ends.
         outcome: Outcome,
     },
-    /// Creates those of the groups that do not exist yet, either all or none of them.
+    /// Creates those of the groups that do not exist yet, either all or none of them. Since protocol
+    /// version 9, the command has no effect if a group without a replication factor leaves out a member.
     Create(Vec<NewGroup>),
     /// Deletes the groups with these names and IDs.
     Retire(Vec<(GroupName, u64)>),
@@ -183,7 +184,7 @@ impl Operations {
     }
 
     /// Returns whether `node` is about to vote in every group that has no replication factor.
-    pub(crate) fn adds_everywhere(&self, node: u64) -> bool {
+    fn adds_everywhere(&self, node: u64) -> bool {
         self.running
             .iter()
             .any(|operation| match &operation.intent {
@@ -248,6 +249,26 @@ impl MetaState {
     /// because a command must have the same effect on older nodes.
     pub(crate) fn checks_operations(&self) -> bool {
         self.protocol >= Some(CHECKS_SINCE)
+    }
+
+    /// Returns whether `node` may vote in the groups of a new family. If the family has no
+    /// replication factor, every such node does.
+    pub(crate) fn joins_new_groups(&self, node: u64) -> bool {
+        if self.is_vacating(node) {
+            return false;
+        }
+        match self.standing(node) {
+            Some(NodeStanding::Member) => true,
+            // A node that is being added to every group must not miss the new ones.
+            Some(NodeStanding::Joining) => {
+                self.operations.adds_everywhere(node)
+                    || self
+                        .groups
+                        .values()
+                        .any(|group| group.voters.contains(&node))
+            }
+            Some(NodeStanding::Leaving | NodeStanding::Removed) | None => false,
+        }
     }
 
     /// Returns whether `operation` can still be cancelled.

@@ -240,6 +240,32 @@ fn family_is_created_completely_or_not_at_all() {
 }
 
 #[test]
+fn family_without_a_factor_is_not_created_if_it_leaves_out_a_new_node() {
+    let is_created = |name: &str, protocol, role| {
+        let cluster = Cluster::new();
+        let switch = MetaCommand::Protocol(protocol);
+        assert_eq!(cluster.0.apply(&switch), MetaReply::Done);
+        let add = Intent::Add {
+            record: record(4),
+            groups: GroupSelection::All,
+            role,
+        };
+        cluster.begin(add).unwrap();
+
+        let name = GroupName::parse(name).unwrap();
+        let groups = vec![NewGroup::new(name.clone(), 1..=3)];
+        cluster.apply(OperationCommand::Create(groups)).unwrap();
+        cluster.0.state().groups.contains_key(&name)
+    };
+    assert!(!is_created("new/0", 9, GroupRole::Voter));
+    assert!(is_created("new/0", 9, GroupRole::Learner));
+    // This family has a factor.
+    assert!(is_created("orders/1", 9, GroupRole::Voter));
+    // Older nodes apply the command without the check.
+    assert!(is_created("new/0", 8, GroupRole::Voter));
+}
+
+#[test]
 fn number_of_operations_in_progress_is_limited() {
     let cluster = Cluster::new();
     let add = |node| {
