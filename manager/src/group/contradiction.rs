@@ -20,7 +20,7 @@ use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::task::spawn_blocking_on;
 use quicraft_transport::{GroupId, Refusal, RefusalCode, TransportHandle};
 
-use super::LocalRaft;
+use super::local_raft::{LocalRaft, first_metrics};
 use crate::data::health::CONTRADICTED;
 use crate::lock::lock;
 use crate::plan::history::entry_of;
@@ -126,8 +126,8 @@ impl HistoryCheck {
         let raft = Raft::clone(local);
         let has_metrics = Arc::clone(&self.has_metrics);
         local.origin.handle.task_owner().spawn(async move {
-            // A Raft publishes its metrics before it serves a request, and also when it fails.
-            drop(raft.with_raft_state(|_| ()).await);
+            // A Raft also publishes its metrics when it fails.
+            drop(first_metrics(&raft).await);
             has_metrics.store(true, Ordering::Release);
         });
     }

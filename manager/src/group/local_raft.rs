@@ -435,3 +435,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, S
         self.commit_waiters.allow_delay()
     }
 }
+
+/// Waits until `raft` has published its metrics, which are empty while it is starting.
+pub(super) async fn first_metrics<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &Raft<C, SM>,
+) -> Result<(), Fatal<C>> {
+    // A Raft publishes its metrics before it serves its first request.
+    raft.with_raft_state(|_| ()).await
+}

@@ -16,6 +16,7 @@ use quicraft_storage::Copies;
 use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::{Instant, timeout_at};
 
+use super::local_raft::first_metrics;
 use super::{Group, LocalRaft};
 use crate::data::backup::{GroupSnapshot, LEADER_WAIT, RaftHead, SNAPSHOT_RETRY};
 use crate::{FactoryError, OperationError};
@@ -100,8 +101,7 @@ where
         }
         Covers::Applied => {
             group.check_serving()?;
-            // The metrics of a Raft that is starting are empty until it has served a request.
-            let started = raft.with_raft_state(|_| ()).await;
+            let started = first_metrics(raft).await;
             started.map_err(|error| error.to_string())?;
 
             let metrics = raft.now.borrow_watched();
