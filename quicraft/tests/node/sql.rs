@@ -63,6 +63,36 @@ async fn cluster() -> TestCluster {
     TestCluster::start(3, declare).await.unwrap()
 }
 
+/// Starts one node, whose database has the empty table `t` and a cache of `cache_kib`.
+async fn single_node(cache_kib: u32) -> TestCluster {
+    let declare = move |node: NodeBuilder| {
+        // A comparison in the background would hold the write-ahead log like any other reader.
+        node.configure_manager(|config| config.compare_interval = None)
+            .durable_shards::<Database>("sql", 1, cache_kib)
+    };
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    commit(&shard(cluster.node(1)), "CREATE TABLE t (v)").await;
+    cluster
+}
+
+/// Runs a script, and waits until the database has committed it.
+async fn commit(shard: &Shard<Database>, text: &str) {
+    shard.propose(script(text)).await.unwrap().unwrap();
+    // A read waits for the commit.
+    shard.read(|_| ()).await.unwrap();
+}
+
+/// Returns a statement that adds 256 rows with a total of 1 MiB to the table `t`.
+fn insert_one_mib() -> String {
+    format!("{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256")
+}
+
+async fn insert_mib(shard: &Shard<Database>, mib: u32) {
+    for _ in 0..mib {
+        commit(shard, &insert_one_mib()).await;
+    }
+}
+
 fn shard(node: &Node) -> Shard<Database> {
     node.shards("sql")
         .unwrap()
@@ -233,34 +263,18 @@ fn large_update_does_not_use_the_temporary_directory_of_the_system() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_delete_shrinks_the_file_without_filling_the_wal() {
-    let declare = |node: NodeBuilder| {
-        // A comparison in the background would be another reader.
-        let node = node.configure_manager(|config| config.compare_interval = None);
-        node.durable_shards::<Database>("sql", 1, 1_024)
-    };
-    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let cluster = single_node(1_024).await;
     let shard = shard(cluster.node(1));
-    // The read waits for the commit.
-    let run = async |text: &str| {
-        shard.propose(script(text)).await.unwrap().unwrap();
-        shard.read(|_| ()).await.unwrap();
-    };
     let directory = cluster.directory(1).join("state/2.durable");
     let mib = |name: &str| fs::metadata(directory.join(name)).unwrap().len() >> 20;
-    run("CREATE TABLE t (v)").await;
-    for _ in 0..30 {
-        run(&format!(
-            "{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256"
-        ))
-        .await;
-    }
+    insert_mib(&shard, 30).await;
 
     // While a reader holds the write-ahead log, shrinking the file would only need more space.
-    let reader = shard.read(|it| it.digest()).await.unwrap().unwrap();
-    run("DELETE FROM t WHERE rowid <= 15 * 256").await;
+    let reader = shard.read(Database::digest).await.unwrap().unwrap();
+    commit(&shard, "DELETE FROM t WHERE rowid <= 15 * 256").await;
     assert!(mib("data.sqlite-wal") < 8, "{} MiB", mib("data.sqlite-wal"));
     drop(reader);
-    run("DELETE FROM t WHERE rowid = 30 * 256").await;
+    commit(&shard, "DELETE FROM t WHERE rowid = 30 * 256").await;
     assert!(mib("data.sqlite-wal") < 8, "{} MiB", mib("data.sqlite-wal"));
     assert!(mib("data.sqlite") < 18, "{} MiB", mib("data.sqlite"));
     cluster.shutdown().await.unwrap();
@@ -268,26 +282,10 @@ async fn large_delete_shrinks_the_file_without_filling_the_wal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_pages_take_their_disk_space_while_a_reader_holds_the_wal() {
-    let declare = |node: NodeBuilder| {
-        // A comparison in the background would be another reader.
-        let node = node.configure_manager(|config| config.compare_interval = None);
-        node.durable_shards::<Database>("sql", 1, 1_024)
-    };
-    let mut cluster = TestCluster::start(1, declare).await.unwrap();
+    let mut cluster = single_node(1_024).await;
     let writer = shard(cluster.node(1));
-    writer
-        .propose(script("CREATE TABLE t (v)"))
-        .await
-        .unwrap()
-        .unwrap();
-
     let checkpoint = writer.read(Database::checkpoint).await.unwrap().unwrap();
-    let add_one_mib = format!("{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256");
-    for _ in 0..30 {
-        writer.propose(script(&add_one_mib)).await.unwrap().unwrap();
-    }
-    // The read waits for the commit.
-    writer.read(|_| ()).await.unwrap();
+    insert_mib(&writer, 30).await;
     let file = cluster.directory(1).join("state/2.durable/data.sqlite");
     let file_mib = fs::metadata(file).unwrap().len() >> 20;
     assert!(file_mib >= 30 - 8, "{file_mib} MiB");
@@ -302,7 +300,7 @@ async fn new_pages_take_their_disk_space_while_a_reader_holds_the_wal() {
     let mut copy = open(target.path());
     copy.load(&mut &bytes[..]).unwrap();
     assert_eq!(value(copy.query(&count)), Value::Integer(0));
-    apply(&mut copy, &add_one_mib).unwrap();
+    apply(&mut copy, &insert_one_mib()).unwrap();
     assert_eq!(value(copy.query(&check)), text("ok"));
 
     cluster.kill(1).await.unwrap();
@@ -316,24 +314,12 @@ async fn new_pages_take_their_disk_space_while_a_reader_holds_the_wal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_database_is_not_filled_up_with_zeros() {
-    let declare = |node: NodeBuilder| {
-        let node = node.configure_manager(|config| config.compare_interval = None);
-        // With a large cache, the write below reads no page from the file.
-        node.durable_shards::<Database>("sql", 1, 65_536)
-    };
-    let cluster = TestCluster::start(1, declare).await.unwrap();
+    // With a large cache, the write below reads no page from the file.
+    let cluster = single_node(65_536).await;
     let writer = shard(cluster.node(1));
-    let add_one_mib = format!("{ENDLESS} INSERT INTO t SELECT zeroblob(4000) FROM n LIMIT 256");
-    writer
-        .propose(script("CREATE TABLE t (v)"))
-        .await
-        .unwrap()
-        .unwrap();
     // The reader makes the file of the write-ahead log larger than the damage below.
     let reader = writer.read(Database::checkpoint).await.unwrap().unwrap();
-    for _ in 0..30 {
-        writer.propose(script(&add_one_mib)).await.unwrap().unwrap();
-    }
+    insert_mib(&writer, 30).await;
     drop(reader);
     // This moves the log to the database file.
     drop(writer.read(Database::checkpoint).await.unwrap().unwrap());
@@ -343,7 +329,7 @@ async fn truncated_database_is_not_filled_up_with_zeros() {
     let truncated_bytes = 18 << 20;
     file.set_len(truncated_bytes).unwrap();
     // The shard may notice the damage at any point, and stop.
-    drop(writer.propose(script(&add_one_mib)).await);
+    drop(writer.propose(script(&insert_one_mib())).await);
     let copied = writer.read(Database::checkpoint).await;
     assert!(!matches!(copied, Ok(Ok(_))), "the damage is not noticed");
     assert_eq!(file.metadata().unwrap().len(), truncated_bytes);
