@@ -63,6 +63,14 @@ impl Trace {
         }
     }
 
+    /// Adds a line that does not count towards the hash, so it may differ between identical runs.
+    pub(crate) fn annotate(&self, what: impl fmt::Display) {
+        let at = self.begin.elapsed().as_micros();
+        if let Some(lines) = &mut lock(&self.state).lines {
+            lines.push(format!("{at:>10} {what}"));
+        }
+    }
+
     /// Returns the hash of all events in order, and the lines, each prefixed with its time in
     /// microseconds.
     pub(crate) fn finish(&self) -> (u64, Vec<String>) {

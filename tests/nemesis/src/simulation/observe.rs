@@ -187,17 +187,19 @@ impl Observer {
     }
 
     /// Adds the status of all nodes and links to the trace, to help diagnose the first violation.
+    /// It is not hashed, because a link's status contains readings of the machine's monotonic clock.
     pub(super) fn explain(&self, cluster: &Cluster) {
         for node in cluster.nodes() {
             let id = node.id;
             for link in node.transport.status() {
-                self.trace.record(format_args!("node {id}: {link:?}"));
+                self.trace.annotate(format_args!("node {id}: {link:?}"));
             }
             for group in node.manager.group_status() {
-                self.trace.record(format_args!("node {id}: {group:?}"));
+                self.trace.annotate(format_args!("node {id}: {group:?}"));
             }
             let formation = node.manager.formation();
-            self.trace.record(format_args!("node {id}: {formation:?}"));
+            self.trace
+                .annotate(format_args!("node {id}: {formation:?}"));
         }
     }
 
