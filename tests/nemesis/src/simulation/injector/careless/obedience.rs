@@ -174,9 +174,11 @@ impl Incident<'_> {
                 }
             }
             Step::FinishRestore { on } => {
-                let diverged = self.finish_restores(on).await?;
-                if !diverged.is_empty() {
-                    return Err(self.violate(format_args!("the nodes {diverged:?} have diverged")));
+                let problems = self.finish_restores(on).await?;
+                if !problems.diverged.is_empty() || !problems.refused.is_empty() {
+                    return Err(
+                        self.violate(format_args!("the advised {step:?} fails: {problems:?}"))
+                    );
                 }
             }
             Step::Replace { nodes } => {

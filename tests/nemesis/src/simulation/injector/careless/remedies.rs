@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quicraft_admin::links;
 use quicraft_manager::health::Reason;
-use quicraft_manager::recovery::RestoreOutcome;
+use quicraft_manager::recovery::{FinishRestoreError, RestoreOutcome};
 use quicraft_manager::{ChangeOptions, GroupName, GroupSelection, NodeStanding};
 use quicraft_tests::managed::meta_name;
 use quicraft_transport::frame::PROTOCOL_VERSION;
@@ -46,6 +46,15 @@ struct Progress {
     calls: BTreeMap<Remedy, Weak<()>>,
     /// Since when each replica has been reported as failed or outvoted.
     reported: BTreeMap<(GroupName, u64), Instant>,
+}
+
+/// The problems that `finish-restore` has reported.
+#[derive(Debug, Default)]
+pub(super) struct RestoreProblems {
+    /// The nodes that have committed different writes.
+    pub(super) diverged: BTreeSet<u64>,
+    /// The restored nodes that a peer still refuses.
+    pub(super) refused: BTreeSet<u64>,
 }
 
 impl Incident<'_> {
@@ -117,12 +126,11 @@ impl Incident<'_> {
         cuts.is_none_or(|&cuts| cuts == 0)
     }
 
-    /// Runs `finish-restore` on `nodes` concurrently. Returns the nodes that it reports to have
-    /// committed different writes.
+    /// Runs `finish-restore` on `nodes` concurrently.
     pub(super) async fn finish_restores(
         &mut self,
         nodes: &BTreeSet<u64>,
-    ) -> Result<BTreeSet<u64>, Violated> {
+    ) -> Result<RestoreProblems, Violated> {
         let deadline = Instant::now() + FINISH_TIMEOUT;
         let running = self.injector.cluster.nodes();
         let calls = running.filter(|node| nodes.contains(&node.id)).map(|node| {
@@ -130,23 +138,26 @@ impl Incident<'_> {
             let call = node.run(|manager| async move { manager.finish_restore(deadline).await });
             async move { (id, call.ended().await) }
         });
-        let mut diverged = BTreeSet::new();
+        let mut problems = RestoreProblems::default();
         for (node, result) in self
             .probe_during(join_all(calls.collect::<Vec<_>>()))
             .await?
         {
             self.trace
                 .record(format_args!("finish-restore on node {node}: {result:?}"));
+            if matches!(result, Some(Err(FinishRestoreError::Refused { .. }))) {
+                problems.refused.insert(node);
+            }
             let Some(Ok(report)) = result else {
                 continue;
             };
             for outcome in report.groups.into_values() {
                 if let RestoreOutcome::Diverged { nodes } = outcome {
-                    diverged.extend(nodes);
+                    problems.diverged.extend(nodes);
                 }
             }
         }
-        Ok(diverged)
+        Ok(problems)
     }
 
     /// Finishes the restores that have not ended by themselves. If that reveals two histories, gives
@@ -158,7 +169,7 @@ impl Incident<'_> {
             .nodes()
             .filter(|node| is_restored(node));
         let restored = restored.map(|node| node.id).collect();
-        let diverged = self.finish_restores(&restored).await?;
+        let diverged = self.finish_restores(&restored).await?.diverged;
         if diverged.is_empty() {
             return Ok(());
         }
