@@ -53,7 +53,8 @@ pub enum Step {
     Forget {
         /// The nodes to admit.
         nodes: BTreeSet<u64>,
-        /// The nodes on which to run the command.
+        /// The nodes on which to run the command. A node that is also in `nodes` forgets only the
+        /// others.
         on: BTreeSet<u64>,
     },
     /// Run `quicraft finish-restore`, which loses the writes that no connected voter holds.
@@ -118,12 +119,10 @@ impl Step {
                 ),
                 [] => "run `quicraft add` on a member, and the same for the others".to_owned(),
             },
-            Self::Forget { nodes: ids, on } => {
-                let commands = ids.iter().map(|node| format!("`quicraft forget {node}`"));
+            Self::Forget { nodes, on } => {
                 format!(
-                    "run {} on {}; see docs/restore-node.md",
-                    join(commands, "and"),
-                    nodes(on)
+                    "run {}; see docs/restore-node.md",
+                    forget_commands(nodes, on)
                 )
             }
             Self::FinishRestore { on } => format!(
@@ -174,6 +173,20 @@ impl Advice {
         }
         text
     }
+}
+
+/// Lists the commands that make the nodes `on` forget the nodes `ids`, and where to run them.
+fn forget_commands(ids: &BTreeSet<u64>, on: &BTreeSet<u64>) -> String {
+    if ids.is_disjoint(on) {
+        let commands = ids.iter().map(|node| format!("`quicraft forget {node}`"));
+        return format!("{} on {}", join(commands, "and"), nodes(on));
+    }
+    let commands = ids.iter().map(|node| {
+        let mut others = on.clone();
+        others.remove(node);
+        format!("`quicraft forget {node}` on {}", nodes(&others))
+    });
+    join(commands, "and")
 }
 
 /// Names the nodes `ids`, or refers to them with a pronoun if they are the `subject`.

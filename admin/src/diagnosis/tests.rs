@@ -222,18 +222,27 @@ fn replica_that_can_be_fixed_comes_before_any_step_that_loses_writes() {
 
 #[test]
 fn restored_nodes_are_admitted_everywhere_before_their_restore_is_finished() {
-    let change = |id, node: &mut Value| {
-        with_symptom(&[2, 3], "restored")(id, node);
-        if id == 3 {
-            node["unlinked"] = json!([2]);
-        }
+    let remedy_if_node_2_is_unlinked_from = |peer| {
+        let change = |id, node: &mut Value| {
+            with_symptom(&[2, 3], "restored")(id, node);
+            if id == peer {
+                node["unlinked"] = json!([2]);
+            }
+        };
+        let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));
+        let mut findings = diagnosis.findings.into_iter();
+        let finding = findings.find(|finding| finding.cause.contains("restored"));
+        finding.unwrap().remedy
     };
-    let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));
-    let forget = Step::Forget {
-        nodes: [2].into(),
-        on: [3].into(),
-    };
-    assert_eq!(advice_for(&diagnosis, "restored").step, forget);
+    assert_eq!(
+        remedy_if_node_2_is_unlinked_from(4),
+        "Run `quicraft forget 2` on node 4; see docs/restore-node.md."
+    );
+    // The overview does not show which of two restored nodes refuses the other.
+    assert_eq!(
+        remedy_if_node_2_is_unlinked_from(3),
+        "Run `quicraft forget 2` on node 3 and `quicraft forget 3` on node 2; see docs/restore-node.md."
+    );
 }
 
 #[test]

@@ -183,7 +183,7 @@ impl<'a> Outage<'a> {
         } else {
             nodes.clone()
         };
-        // A restore cannot be finished, and the node cannot catch up, while a peer refuses it.
+        // A restored node can neither catch up nor finish its restore while a peer refuses it.
         let mut awaited = self.returning.clone();
         awaited.extend(self.readmissions().into_keys());
         if is_down && !awaited.is_empty() {
@@ -204,9 +204,16 @@ impl<'a> Outage<'a> {
     /// Returns the advice for the nodes that have been restored.
     pub(super) fn advice_for_restored(&self) -> Advice {
         if let Some((node, peers)) = self.readmissions().pop_first() {
-            let step = Step::Forget {
-                nodes: [node].into(),
-                on: peers,
+            let step = match peers.intersection(&self.restored).next() {
+                // Either of two restored nodes may be the one that refuses the other.
+                Some(&peer) => Step::Forget {
+                    nodes: [node, peer].into(),
+                    on: [node, peer].into(),
+                },
+                None => Step::Forget {
+                    nodes: [node].into(),
+                    on: peers,
+                },
             };
             return step.into();
         }

@@ -168,7 +168,7 @@ impl Incident<'_> {
                     .iter()
                     .filter_map(|&node| self.injector.cluster.running(node))
                 {
-                    for &peer in nodes {
+                    for &peer in nodes.iter().filter(|&&peer| peer != node.id) {
                         links::forget(&node.transport.handle(), peer);
                     }
                 }
