@@ -73,6 +73,8 @@ pub(crate) enum Command {
     /// List the recent events of the node
     Events,
     /// Add a node, which must be started with an empty data directory
+    ///
+    /// For a member, this only adds the replicas that it lacks. Leave it running, and keep its data.
     Add(NewNode),
     /// Permanently remove nodes, after moving their replicas
     Remove {
