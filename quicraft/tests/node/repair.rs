@@ -16,6 +16,7 @@ use quicraft::{
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{Notify, RwLock};
+use tokio::time::timeout;
 
 use crate::{PATIENCE, assert_error, eventually};
 
@@ -493,4 +494,32 @@ async fn repair_ends_and_leaves_its_only_copy_outvoted() {
     for node in (1..=5).filter(|it| !lost.contains(it)) {
         cluster.kill(node).await.unwrap();
     }
+}
+
+/// Nothing speaks against the lost node's replica, but it must not outrank the survivors for that.
+#[tokio::test(flavor = "multi_thread")]
+async fn repair_removes_a_lost_node_from_a_shard_whose_survivors_differ() {
+    let configure = |node: NodeBuilder| {
+        let node = node.configure_manager(|config| config.compare_interval = None);
+        let node = node.shards::<Account>("account", 1).queries::<Account>();
+        node.replicas("account", 3)
+    };
+    let mut cluster = TestCluster::start(4, configure).await.unwrap();
+    let [lost, intact, wrong] = account(cluster.node(1)).replicas()[..] else {
+        panic!("the shard has three replicas");
+    };
+    cluster.kill(lost).await.unwrap();
+    let shard = account(cluster.node(wrong));
+    let falsified = shard.read(|account| account.0.store(666, Ordering::Relaxed));
+    falsified.await.unwrap();
+    for node in [intact, wrong] {
+        let compared = cluster.node(node).compare_replicas().await.remove(0);
+        assert!(!compared.result.unwrap().is_match());
+    }
+
+    let repaired = timeout(PATIENCE, cluster.node(intact).repair(&[lost], None)).await;
+    repaired.expect("the repair does not end").unwrap();
+    let group = cluster.node(intact).manager().operations(shard.name());
+    let voters = || group.as_ref().unwrap().status().voters;
+    eventually(|| voters().len() == 3 && !voters().contains(&lost)).await;
 }

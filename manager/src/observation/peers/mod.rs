@@ -260,6 +260,12 @@ impl Peers {
                 .iter()
                 .map(|&node| (node, self.row(&cluster, node)))
                 .collect(),
+            removed: cluster
+                .nodes
+                .values()
+                .filter(|entry| entry.standing == NodeStanding::Removed)
+                .map(|entry| entry.record.node)
+                .collect(),
             doubts: self.findings.doubts(),
             ..Table::default()
         };

@@ -72,6 +72,9 @@ impl Row {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     pub(crate) rows: BTreeMap<u64, Row>,
+    /// The nodes that have been removed, and so have no row. A repair removes a node while it still
+    /// votes in its groups.
+    pub(crate) removed: BTreeSet<u64>,
     /// The evidence that this node's comparisons have found, by group ID and node.
     pub(crate) doubts: BTreeMap<(u64, u64), Doubt>,
     /// The links of the nodes that were asked for them, by reporting node.
@@ -97,9 +100,10 @@ impl Table {
 
     /// Returns whether `node` is connected and responds.
     pub(crate) fn is_up(&self, node: u64) -> bool {
-        self.rows
-            .get(&node)
-            .is_none_or(|row| row.link != Link::Down)
+        match self.rows.get(&node) {
+            Some(row) => row.link != Link::Down,
+            None => !self.removed.contains(&node),
+        }
     }
 
     /// Returns whether another node that responds has no link to `node` either.
