@@ -430,6 +430,16 @@ fn repair_is_advised_only_if_the_silent_nodes_would_bring_a_shard_back() {
 }
 
 #[test]
+fn repair_is_advised_before_the_links_of_a_lost_majority_have_timed_out() {
+    let voters = with_voters(&["behind", "behind", "working"]);
+    let diagnosis = diagnose_with(1, &[1, 2], |_, _| {}, voters);
+    let repair = Step::Repair {
+        nodes: [1, 2].into(),
+    };
+    assert_eq!(advice_for(&diagnosis, "not responding").if_lost, [repair]);
+}
+
+#[test]
 fn unused_shard_is_only_a_warning() {
     let diagnosis = diagnose_with(
         1,

@@ -82,16 +82,29 @@ impl<'a> Outage<'a> {
         outage
     }
 
-    fn unserved(&self) -> impl Iterator<Item = &'a GroupSeen> + use<'a> {
+    /// Returns the verdict on `group` with all doubtful nodes down. The overview still counts a node
+    /// that has just died as a voter, until its links have timed out.
+    fn verdict(&self, group: &GroupSeen) -> GroupVerdict {
+        let mut verdict = group.verdict().into_owned();
+        for voter in &mut verdict.voters {
+            if self.doubtful.contains(&voter.node) {
+                voter.state = VoterState::Down;
+            }
+        }
+        verdict
+    }
+
+    /// Returns the groups that are not served without the doubtful nodes.
+    fn unserved(&self) -> impl Iterator<Item = &'a GroupSeen> {
         self.overview
             .groups
             .iter()
-            .filter(|group| !group.is_served())
+            .filter(|group| !group.is_unused && !self.verdict(group).is_served())
     }
 
     /// Returns whether only the doubtful nodes could give `group` its majority back.
     fn depends_on_doubtful(&self, group: &GroupSeen) -> bool {
-        let expected = revived(&group.verdict(), |node| self.returning.contains(&node));
+        let expected = revived(&self.verdict(group), |node| self.returning.contains(&node));
         if expected.can_commit() {
             return false;
         }
@@ -111,7 +124,7 @@ impl<'a> Outage<'a> {
 
     /// Returns whether `group` needs a restored voter even after the expected nodes have returned.
     fn depends_on_restored(&self, group: &GroupSeen) -> bool {
-        let expected = revived(&group.verdict(), |node| self.returning.contains(&node));
+        let expected = revived(&self.verdict(group), |node| self.returning.contains(&node));
         let is_restored = |node| self.restored.contains(&node);
         expected.voters.iter().any(|voter| is_restored(voter.node))
             && !expected.can_commit_without(&is_restored)
