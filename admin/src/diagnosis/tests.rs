@@ -440,6 +440,49 @@ fn repair_is_advised_before_the_links_of_a_lost_majority_have_timed_out() {
 }
 
 #[test]
+fn node_behind_a_broken_link_comes_before_any_step_that_loses_writes() {
+    let hide_node_1 = |id, node: &mut Value| node["is_hidden"] = json!(id == 1);
+    let await_node_1 = Step::Await { nodes: [1].into() };
+
+    let voters = with_voters(&["behind", "down", "working"]);
+    let diagnosis = diagnose_with(1, &[1, 2], hide_node_1, voters);
+    let steps = advice_for(&diagnosis, "not responding").if_lost;
+    assert_eq!(steps.first(), Some(&await_node_1));
+
+    let change = |id, node: &mut Value| {
+        hide_node_1(id, node);
+        with_symptom(&[2, 3], "restored")(id, node);
+    };
+    let diagnosis = diagnose_with(1, &[1], change, with_voters(&["storing"; 3]));
+    assert_eq!(advice_for(&diagnosis, "restored").step, await_node_1);
+}
+
+#[test]
+fn dead_node_and_restored_node_without_a_replica_do_not_wait_for_each_other() {
+    let change = |id, node: &mut Value| {
+        if id == 2 {
+            node["vitals"]["symptoms"] = json!([
+                { "reason": "restored", "detail": "", "groups": [] },
+                { "reason": "starting", "detail": "", "groups": [] },
+            ]);
+        }
+    };
+    let diagnosis = diagnose_with(1, &[3], change, with_voters(&["storing", "down", "down"]));
+    let await_node_3 = Step::Await { nodes: [3].into() };
+    assert_eq!(advice_for(&diagnosis, "restored").step, await_node_3);
+    let steps = advice_for(&diagnosis, "not responding").if_lost;
+    assert_eq!(steps.first(), Some(&Step::FinishRestore { on: [2].into() }));
+}
+
+#[test]
+fn restore_is_not_finished_for_a_shard_that_has_no_restored_voter() {
+    let change = with_symptom(&[4], "restored");
+    let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));
+    let step = advice_for(&diagnosis, "restored").step;
+    assert!(matches!(step, Step::Other { .. }), "{step:?}");
+}
+
+#[test]
 fn unused_shard_is_only_a_warning() {
     let diagnosis = diagnose_with(
         1,

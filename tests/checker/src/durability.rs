@@ -89,16 +89,14 @@ pub struct DurabilityChecker {
     left: BTreeMap<u64, Duration>,
     /// When a running node last had an undamaged replica.
     intact_at: Duration,
-    /// When a linearizable read last succeeded, which shows that the group had a leader.
-    served_at: Duration,
 }
 
 impl DurabilityChecker {
     /// Creates a checker that knows no writes.
     ///
     /// A replica cannot know that its group has left its history until a leader reaches it, so it may
-    /// answer local reads until it has been connected for `grace`, and the group has had a leader in
-    /// that time. All undamaged replicas may be closed for `grace` too, as in a restart.
+    /// answer local reads until it has been connected for `grace`. All undamaged replicas may be
+    /// closed for as long, as in a restart.
     pub const fn new(grace: Duration) -> Self {
         Self {
             grace,
@@ -106,7 +104,6 @@ impl DurabilityChecker {
             held: BTreeMap::new(),
             left: BTreeMap::new(),
             intact_at: Duration::ZERO,
-            served_at: Duration::ZERO,
         }
     }
 
@@ -151,12 +148,6 @@ impl DurabilityChecker {
         for replica in replicas {
             found.extend(self.check_history(now, replica));
         }
-        if replicas
-            .iter()
-            .any(|replica| replica.linearizable.is_some())
-        {
-            self.served_at = now;
-        }
         if replicas.iter().any(|replica| !replica.is_damaged) {
             self.intact_at = now;
         } else if let Some((&write, &holder)) = self.held.first_key_value()
@@ -193,15 +184,12 @@ impl DurabilityChecker {
     }
 
     fn check_history(&self, now: Duration, replica: &ReplicaReads) -> Option<Violation> {
-        // A group has no leader while its restored voters wait for an operator, who may still choose
-        // this replica's history.
-        let has_met_leader = replica.connected_for > Some(self.grace)
-            && replica.connected_for >= Some(now.saturating_sub(self.served_at));
+        let is_connected = replica.connected_for > Some(self.grace);
         let contains = |state: &Option<Writes>, write| {
             state.as_ref().is_some_and(|state| state.contains(&write))
         };
         self.left.iter().find_map(|(&write, &since)| {
-            let must_know = has_met_leader && now.saturating_sub(since) > self.grace;
+            let must_know = is_connected && now.saturating_sub(since) > self.grace;
             let is_linearizable = contains(&replica.linearizable, write);
             let is_wrong = is_linearizable || must_know && contains(&replica.local, write);
             is_wrong.then_some(Violation::LeftHistory {

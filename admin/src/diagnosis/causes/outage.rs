@@ -18,10 +18,12 @@ use crate::overview::{GroupSeen, Overview};
 #[derive(Clone)]
 pub(super) struct Outage<'a> {
     overview: &'a Overview,
+    /// The nodes that respond to the reporting node.
+    responding: BTreeSet<u64>,
     /// The nodes that may be lost for good.
     doubtful: BTreeSet<u64>,
-    /// The nodes that are expected back, because they are restarting, or are running and only fail
-    /// the handshake.
+    /// The nodes that are expected back, because they are restarting, or are running and only lack
+    /// some links.
     returning: BTreeSet<u64>,
     /// The nodes that are connected, but do not vote because they were restored.
     restored: BTreeSet<u64>,
@@ -53,6 +55,7 @@ impl<'a> Outage<'a> {
     pub(super) fn new(overview: &'a Overview, silences: &[Cause]) -> Self {
         let mut outage = Self {
             overview,
+            responding: overview.responding_nodes().map(|node| node.node).collect(),
             doubtful: BTreeSet::new(),
             returning: BTreeSet::new(),
             restored: BTreeSet::new(),
@@ -69,7 +72,8 @@ impl<'a> Outage<'a> {
             // A node that is still opening its replicas has not shown yet what it holds.
             let is_opening =
                 node.has_symptom(SymptomKind::Starting) && lacks_replica(overview, node.node);
-            if is_opening || node.has_symptom(SymptomKind::Stopping) {
+            let is_cut_off = node.is_hidden && !outage.doubtful.contains(&node.node);
+            if is_opening || is_cut_off || node.has_symptom(SymptomKind::Stopping) {
                 outage.returning.insert(node.node);
             }
             if node.has_symptom(SymptomKind::Restored) {
@@ -82,29 +86,35 @@ impl<'a> Outage<'a> {
         outage
     }
 
-    /// Returns the verdict on `group` with all doubtful nodes down. The overview still counts a node
-    /// that has just died as a voter, until its links have timed out.
-    fn verdict(&self, group: &GroupSeen) -> GroupVerdict {
+    /// Returns the verdict on `group` as it would be if all silent nodes were down. The group's own
+    /// verdict still counts a node that has just died, until its links have timed out.
+    fn verdict_without_silent(&self, group: &GroupSeen) -> GroupVerdict {
         let mut verdict = group.verdict().into_owned();
         for voter in &mut verdict.voters {
-            if self.doubtful.contains(&voter.node) {
+            if !self.responding.contains(&voter.node) {
                 voter.state = VoterState::Down;
             }
         }
         verdict
     }
 
-    /// Returns the groups that are not served without the doubtful nodes.
+    /// Returns the verdict on `group` as it would be once the expected nodes have returned.
+    fn expected_verdict(&self, group: &GroupSeen) -> GroupVerdict {
+        let verdict = self.verdict_without_silent(group);
+        revived(&verdict, |node| self.returning.contains(&node))
+    }
+
+    /// Returns the groups that the responding nodes do not serve.
     fn unserved(&self) -> impl Iterator<Item = &'a GroupSeen> {
         self.overview
             .groups
             .iter()
-            .filter(|group| !group.is_unused && !self.verdict(group).is_served())
+            .filter(|group| !group.is_unused && !self.verdict_without_silent(group).is_served())
     }
 
     /// Returns whether only the doubtful nodes could give `group` its majority back.
     fn depends_on_doubtful(&self, group: &GroupSeen) -> bool {
-        let expected = revived(&self.verdict(group), |node| self.returning.contains(&node));
+        let expected = self.expected_verdict(group);
         if expected.can_commit() {
             return false;
         }
@@ -124,10 +134,15 @@ impl<'a> Outage<'a> {
 
     /// Returns whether `group` needs a restored voter even after the expected nodes have returned.
     fn depends_on_restored(&self, group: &GroupSeen) -> bool {
-        let expected = revived(&self.verdict(group), |node| self.returning.contains(&node));
+        let expected = self.expected_verdict(group);
         let is_restored = |node| self.restored.contains(&node);
         expected.voters.iter().any(|voter| is_restored(voter.node))
             && !expected.can_commit_without(&is_restored)
+    }
+
+    /// Returns whether a group that is down needs a restored voter.
+    fn needs_restored(&self) -> bool {
+        self.unserved().any(|group| self.depends_on_restored(group))
     }
 
     /// Returns a copy of this outage that counts the nodes with outdated data as `returning`,
@@ -196,8 +211,9 @@ impl<'a> Outage<'a> {
         } else {
             nodes.clone()
         };
-        // A restored node can neither catch up nor finish its restore while a peer refuses it.
-        let mut awaited = self.returning.clone();
+        // The advice for a restored node waits for the doubtful nodes, so do not wait for it in turn.
+        // Its readmission does come first, because it cannot finish its restore before that.
+        let mut awaited = &self.returning - &self.restored;
         awaited.extend(self.readmissions().into_keys());
         if is_down && !awaited.is_empty() {
             advice.if_lost.push(Step::Await { nodes: awaited });
@@ -206,7 +222,7 @@ impl<'a> Outage<'a> {
         if !broken.is_empty() {
             advice.if_lost.push(Step::Fix { nodes: broken });
         }
-        if self.unserved().any(|group| self.depends_on_restored(group)) && last != Step::Recover {
+        if self.needs_restored() && last != Step::Recover {
             advice.if_lost.push(Step::FinishRestore {
                 on: self.restored.clone(),
             });
@@ -217,20 +233,9 @@ impl<'a> Outage<'a> {
     /// Returns the advice for the nodes that have been restored.
     pub(super) fn advice_for_restored(&self) -> Advice {
         if let Some((node, peers)) = self.readmissions().pop_first() {
-            let step = match peers.intersection(&self.restored).next() {
-                // Either of two restored nodes may be the one that refuses the other.
-                Some(&peer) => Step::Forget {
-                    nodes: [node, peer].into(),
-                    on: [node, peer].into(),
-                },
-                None => Step::Forget {
-                    nodes: [node].into(),
-                    on: peers,
-                },
-            };
-            return step.into();
+            return self.readmission(node, &peers).into();
         }
-        if self.unserved().next().is_none() {
+        if !self.needs_restored() {
             let text = "wait until the node has caught up; if a peer still refuses it, run `quicraft forget` there";
             return Step::other(text).into();
         }
@@ -253,6 +258,22 @@ impl<'a> Outage<'a> {
             },
             lost: broken,
             if_lost: vec![finish],
+        }
+    }
+
+    /// Returns the next step that readmits the restored `node` to the `peers` that have no link to it.
+    fn readmission(&self, node: u64, peers: &BTreeSet<u64>) -> Step {
+        let intact = peers - &self.restored;
+        match peers.first() {
+            // Either of two restored nodes may be the one that refuses the other.
+            Some(&peer) if intact.is_empty() => Step::Forget {
+                nodes: [node, peer].into(),
+                on: [node, peer].into(),
+            },
+            _ => Step::Forget {
+                nodes: [node].into(),
+                on: intact,
+            },
         }
     }
 

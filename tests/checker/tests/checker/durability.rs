@@ -124,21 +124,6 @@ fn local_read_from_a_left_history_is_reported_after_the_grace_period() {
 }
 
 #[test]
-fn local_read_from_a_left_history_is_reported_only_once_the_replica_could_meet_a_leader() {
-    let mut checker = after_loss();
-    let now = 10 * GRACE;
-    assert_eq!(checker.observe(now, &[holding(1, &[1, 2])]), []);
-    let round = [holding(1, &[1, 2]), serving(2, &[1])];
-    assert_eq!(checker.observe(now, &round), []);
-    let left = Violation::LeftHistory {
-        node: 1,
-        write: 2,
-        is_local: true,
-    };
-    assert_eq!(checker.observe(now, &round), [left]);
-}
-
-#[test]
 fn group_may_return_to_an_old_history_once_the_current_one_is_forgotten() {
     let mut checker = after_loss();
     checker.forget_holders();
