@@ -26,6 +26,8 @@ pub struct ReplicaReads {
     pub is_reachable_voter: bool,
     /// Whether the replica's state has been damaged.
     pub is_damaged: bool,
+    /// Whether the node knows that it was restored from a copy, and has not caught up yet.
+    pub is_restored: bool,
     /// For how long the node has had links to all running nodes, if it has them.
     pub connected_for: Option<Duration>,
     /// The result of a local read, if it succeeded.
@@ -89,14 +91,17 @@ pub struct DurabilityChecker {
     left: BTreeMap<u64, Duration>,
     /// When a running node last had an undamaged replica.
     intact_at: Duration,
+    /// When the group was last without a leader while it had a restored replica.
+    stalled_at: Duration,
 }
 
 impl DurabilityChecker {
     /// Creates a checker that knows no writes.
     ///
     /// A replica cannot know that its group has left its history until a leader reaches it, so it may
-    /// answer local reads until it has been connected for `grace`. All undamaged replicas may be
-    /// closed for as long, as in a restart.
+    /// answer local reads until it has been connected for `grace`. That period starts again while
+    /// restored replicas keep the group from electing a leader, because they may need an operator. All
+    /// undamaged replicas may be closed for `grace` too, as in a restart.
     pub const fn new(grace: Duration) -> Self {
         Self {
             grace,
@@ -104,6 +109,7 @@ impl DurabilityChecker {
             held: BTreeMap::new(),
             left: BTreeMap::new(),
             intact_at: Duration::ZERO,
+            stalled_at: Duration::ZERO,
         }
     }
 
@@ -138,6 +144,13 @@ impl DurabilityChecker {
     /// [acknowledged](Self::acknowledge) must precede the round.
     #[must_use = "violations are only reported through the return value"]
     pub fn observe(&mut self, now: Duration, replicas: &[ReplicaReads]) -> Vec<Violation> {
+        let is_served = replicas
+            .iter()
+            .any(|replica| replica.linearizable.is_some());
+        if !is_served && replicas.iter().any(|replica| replica.is_restored) {
+            self.stalled_at = now;
+        }
+
         let mut found = Vec::new();
         for replica in replicas {
             self.record_holder(replica);
@@ -189,7 +202,8 @@ impl DurabilityChecker {
             state.as_ref().is_some_and(|state| state.contains(&write))
         };
         self.left.iter().find_map(|(&write, &since)| {
-            let must_know = is_connected && now.saturating_sub(since) > self.grace;
+            let must_know =
+                is_connected && now.saturating_sub(since.max(self.stalled_at)) > self.grace;
             let is_linearizable = contains(&replica.linearizable, write);
             let is_wrong = is_linearizable || must_know && contains(&replica.local, write);
             is_wrong.then_some(Violation::LeftHistory {

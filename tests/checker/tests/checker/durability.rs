@@ -124,6 +124,28 @@ fn local_read_from_a_left_history_is_reported_after_the_grace_period() {
 }
 
 #[test]
+fn grace_period_starts_again_while_a_restored_replica_leaves_the_group_without_a_leader() {
+    let left = Violation::LeftHistory {
+        node: 1,
+        write: 2,
+        is_local: true,
+    };
+    let with_restored = |replica| {
+        let restored = ReplicaReads {
+            is_restored: true,
+            ..replica
+        };
+        [holding(1, &[1, 2]), restored]
+    };
+    let mut checker = after_loss();
+    let stalled = with_restored(holding(2, &[1]));
+    assert_eq!(checker.observe(PAST_GRACE, &stalled), []);
+    let served = with_restored(serving(2, &[1]));
+    assert_eq!(checker.observe(PAST_GRACE + GRACE, &served), []);
+    assert_eq!(checker.observe(2 * PAST_GRACE, &served), [left]);
+}
+
+#[test]
 fn group_may_return_to_an_old_history_once_the_current_one_is_forgotten() {
     let mut checker = after_loss();
     checker.forget_holders();

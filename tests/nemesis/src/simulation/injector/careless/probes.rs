@@ -8,6 +8,7 @@ use quicraft_checker::durability::{ReplicaReads, Writes};
 use quicraft_manager::GroupName;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::remedies::is_restored;
 use super::{Incident, Violated};
 use crate::cluster::{Contents, Node};
 use crate::kv::{Change, Content, Encoding, KvCommand, Request};
@@ -129,6 +130,7 @@ impl Incident<'_> {
                 node,
                 is_reachable_voter: replica.is_voter && self.may_hold(group, node),
                 is_damaged,
+                is_restored: self.injector.cluster.running(node).is_some_and(is_restored),
                 connected_for: self.connected.get(&node).map(Instant::elapsed),
                 local: replica.local.as_ref().map(|(writes, _)| writes.clone()),
                 linearizable: replica.linearizable.as_ref().map(Content::operations),

@@ -342,7 +342,7 @@ impl fmt::Display for Problem {
     }
 }
 
-fn is_restored(node: &Node) -> bool {
+pub(super) fn is_restored(node: &Node) -> bool {
     let mut reasons = node.manager.health().reasons.into_iter();
     reasons.any(|reason| matches!(reason, Reason::Restored))
 }
