@@ -496,7 +496,7 @@ async fn repair_ends_and_leaves_its_only_copy_outvoted() {
     }
 }
 
-/// Nothing speaks against the lost node's replica, but it must not outrank the survivors for that.
+/// There is no evidence against the lost node's replica, but it must not outrank the survivors.
 #[tokio::test(flavor = "multi_thread")]
 async fn repair_removes_a_lost_node_from_a_shard_whose_survivors_differ() {
     let configure = |node: NodeBuilder| {

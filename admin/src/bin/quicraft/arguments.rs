@@ -74,7 +74,8 @@ pub(crate) enum Command {
     Events,
     /// Add a node, which must be started with an empty data directory
     ///
-    /// For a member, this only adds the replicas that it lacks. Leave it running, and keep its data.
+    /// If the node is already a member, this only adds its missing replicas. Leave the node running,
+    /// and keep its data.
     Add(NewNode),
     /// Permanently remove nodes, after moving their replicas
     Remove {
