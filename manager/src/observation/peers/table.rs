@@ -2,7 +2,7 @@
 //!
 //! The verdicts only rank candidates. They never decide whether a node may vote, whether a read is
 //! current or that data may be deleted, so a wrong verdict costs an election or a delay at most.
-//! A node about which nothing is known counts as fit.
+//! A node about which nothing is known counts as fit, but a removed node counts as down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,7 +98,8 @@ impl Table {
                 .all(|(own, theirs)| own.is_like(theirs))
     }
 
-    /// Returns whether `node` is connected and responds.
+    /// Returns whether `node` is connected and responds. A node without a row counts as up, unless it
+    /// has been removed.
     pub(crate) fn is_up(&self, node: u64) -> bool {
         match self.rows.get(&node) {
             Some(row) => row.link != Link::Down,
