@@ -23,6 +23,7 @@ use super::records::journal::last_recovery;
 use super::{Cluster, MetaGroup};
 use crate::StartGroupError;
 use crate::data::error::ClusterError;
+use crate::data::meta::MetaRefusal;
 use crate::node::directory::Phase;
 use crate::requests::control::{Seated, method};
 use crate::requests::forward::reaches;
@@ -146,6 +147,10 @@ async fn register(cluster: &Cluster, via: Vec<u64>) -> Result<Option<u64>, Clust
         let response = cluster.ask(peer, method::SEAT, &(), cluster.ask_deadline());
         match response.await {
             Ok(Seated::Done { floor }) => return Ok(Some(floor)),
+            // The node's removal has begun since it asked for its membership state.
+            Ok(Seated::Refused(MetaRefusal::Standing { node, standing })) => {
+                return Err(ClusterError::Gone { node, standing });
+            }
             Ok(Seated::Refused(refusal)) => return Err(refusal.into()),
             Err(error) => {
                 reasons.insert(peer, error.to_string());
