@@ -21,11 +21,13 @@ struct Walk {
     folder: TempDir,
     readme: String,
     clients: Clients,
+    _ports: Ports,
 }
 
 impl Walk {
     fn new() -> Self {
-        let (mut ports, mut readme) = (Ports::default(), README.to_owned());
+        let mut ports = Ports::default();
+        let mut readme = README.to_owned();
         let mut urls = Vec::new();
         for (node, raft) in [(8001, 7001), (8002, 7002), (8003, 7003)] {
             for of_readme in [node, raft] {
@@ -43,6 +45,7 @@ impl Walk {
             // The README uses the default of 16 groups.
             clients: Clients::new(urls, 16, 1, Workload::new(0, 16, 0)).unwrap(),
             nodes: Vec::new(),
+            _ports: ports,
         }
     }
 

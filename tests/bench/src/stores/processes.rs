@@ -31,12 +31,14 @@ pub(crate) struct Processes {
     directory: tempfile::TempDir,
     pub(super) members: Vec<Member>,
     children: Vec<Child>,
+    _ports: Ports,
 }
 
 impl Processes {
     /// Chooses the ports and creates the directory, but starts no node.
     pub(super) fn new() -> Result<Self, Failure> {
-        let (mut ports, mut members) = (Ports::default(), Vec::new());
+        let mut ports = Ports::default();
+        let mut members = Vec::new();
         for _ in 0..3 {
             let (peers, clients) = (ports.take()?, ports.take()?);
             members.push(Member { peers, clients });
@@ -45,6 +47,7 @@ impl Processes {
             directory: tempfile::tempdir()?,
             members,
             children: Vec::new(),
+            _ports: ports,
         })
     }
 
