@@ -1,6 +1,6 @@
 //! In-process transports on loopback that can be partitioned from each other.
 
-use std::net::SocketAddr;
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
@@ -13,49 +13,49 @@ use crate::support::CLUSTER;
 pub(super) struct Wires {
     authority: Authority,
     transports: Vec<Transport>,
+    /// Keeps each node's port bound during a restart. Binding it again could fail while another test
+    /// spawns a process, which shares all sockets until it executes its program.
+    sockets: Vec<UdpSocket>,
     /// Has one directory per node, for its persisted incarnation.
     incarnations: TempDir,
 }
 
 impl Wires {
     pub(super) fn new(nodes: u64) -> Self {
-        let authority = Authority::new(ClusterName::new(CLUSTER).unwrap()).unwrap();
-        let anywhere = "127.0.0.1:0".parse().unwrap();
-        let incarnations = tempfile::tempdir().unwrap();
-        let transports = (1..=nodes).map(|node| start(&authority, &incarnations, node, anywhere));
-        let transports = transports.collect();
-        Self::between(authority, transports, incarnations)
+        let sockets = (1..=nodes).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let mut wires = Self {
+            authority: Authority::new(ClusterName::new(CLUSTER).unwrap()).unwrap(),
+            transports: Vec::new(),
+            sockets: sockets.collect(),
+            incarnations: tempfile::tempdir().unwrap(),
+        };
+        wires.start_all();
+        wires
     }
 
     /// Restarts all transports on the same addresses, because the cluster state records them.
-    pub(super) async fn again(self) -> Self {
-        let mut addresses = Vec::new();
-        for transport in self.transports {
-            let node = transport.node_id().get();
-            addresses.push((node, transport.local_addr().unwrap()));
+    pub(super) async fn again(mut self) -> Self {
+        for transport in self.transports.drain(..) {
             assert!(transport.shutdown(Duration::from_secs(5)).await.tasks_ended);
         }
-        let again = addresses.into_iter();
-        let again =
-            again.map(|(node, address)| start(&self.authority, &self.incarnations, node, address));
-        let again = again.collect();
-        Self::between(self.authority, again, self.incarnations)
+        self.start_all();
+        self
     }
 
-    fn between(authority: Authority, transports: Vec<Transport>, incarnations: TempDir) -> Self {
-        for here in &transports {
-            for there in &transports {
+    fn start_all(&mut self) {
+        for (node, socket) in (1..).zip(&self.sockets) {
+            let socket = socket.try_clone().unwrap();
+            let transport = start(&self.authority, &self.incarnations, node, socket);
+            self.transports.push(transport);
+        }
+        for here in &self.transports {
+            for there in &self.transports {
                 if here.node_id() != there.node_id() {
                     let address = there.local_addr().unwrap().into();
                     let entry = RosterEntry::new(there.node_id(), vec![address]);
                     here.roster().insert(entry).unwrap();
                 }
             }
-        }
-        Self {
-            authority,
-            transports,
-            incarnations,
         }
     }
 
@@ -89,19 +89,14 @@ impl Wires {
     }
 }
 
-fn start(
-    authority: &Authority,
-    incarnations: &TempDir,
-    node: u64,
-    address: SocketAddr,
-) -> Transport {
+fn start(authority: &Authority, incarnations: &TempDir, node: u64, socket: UdpSocket) -> Transport {
     let issued = authority.issue(NodeId::new(node).unwrap()).unwrap();
     let credentials = issued.credentials(authority).unwrap();
     let directory = incarnations.path().join(node.to_string());
     std::fs::create_dir_all(&directory).unwrap();
     Transport::builder(CredentialStore::new(credentials))
         .incarnation(Incarnation::persisted(&directory).unwrap())
-        .bind(address)
+        .udp_socket(socket)
         .roster(Roster::closed())
         .start()
         .unwrap()

@@ -2,7 +2,7 @@
 //! writes.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{self, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +10,6 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{BasicNode, Raft};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_drills::ports::Ports;
 use quicraft_examples::memory::Log;
 use quicraft_manager::raft_config;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftTiming, serve};
@@ -33,13 +32,32 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The state of a node that survives restarts.
+///
+/// The sockets stay bound while the node is down. Binding them again could fail, because other tests
+/// spawn programs, and a new child process has a copy of every socket until it executes its program.
 pub(crate) struct Home {
-    pub(crate) http: SocketAddr,
-    pub(crate) quicraft: SocketAddr,
+    listener: net::TcpListener,
+    socket: UdpSocket,
     credentials: Arc<CredentialStore>,
     folder: TempDir,
     pub(crate) log: Log<Types>,
     pub(crate) machine: Machine,
+}
+
+impl Home {
+    pub(crate) fn http_address(&self) -> SocketAddr {
+        self.listener.local_addr().unwrap()
+    }
+
+    pub(crate) fn quicraft_address(&self) -> SocketAddr {
+        self.socket.local_addr().unwrap()
+    }
+
+    pub(crate) fn http_listener(&self) -> TcpListener {
+        let listener = self.listener.try_clone().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        TcpListener::from_std(listener).unwrap()
+    }
 }
 
 /// The network layer that a release of the application uses.
@@ -61,7 +79,7 @@ impl Running {
         self.raft.shutdown().await.unwrap();
         if let Some(answering) = self.answering {
             answering.abort();
-            // Wait for the task to end, which frees its port.
+            // Wait for the task to end, so that it accepts no connection of the next start.
             drop(answering.await);
         }
         if let Some((transport, _)) = self.transport {
@@ -75,11 +93,11 @@ pub(crate) fn transport(homes: &BTreeMap<u64, Home>, id: u64, timing: RaftTiming
     let roster = Roster::closed();
     for (&peer, there) in homes.iter().filter(|(peer, _)| **peer != id) {
         let peer = NodeId::new(peer).unwrap();
-        let entry = RosterEntry::new(peer, vec![there.quicraft.into()]);
+        let entry = RosterEntry::new(peer, vec![there.quicraft_address().into()]);
         roster.insert(entry).unwrap();
     }
     Transport::builder(Arc::clone(&home.credentials))
-        .bind(home.quicraft)
+        .udp_socket(home.socket.try_clone().unwrap())
         .incarnation(Incarnation::persisted(home.folder.path()).unwrap())
         .roster(roster)
         .config(TransportConfig::default().with_timing(timing))
@@ -114,7 +132,7 @@ pub(crate) async fn start(homes: &BTreeMap<u64, Home>, id: u64, release: Release
     });
     let mut answering = None;
     if release != Release::Quicraft {
-        let listener = TcpListener::bind(home.http).await.unwrap();
+        let listener = home.http_listener();
         let routes = routes(raft.clone());
         answering = Some(tokio::spawn(async move {
             axum::serve(listener, routes).await.unwrap();
@@ -192,14 +210,12 @@ impl Client {
 
 pub(crate) fn homes(nodes: std::ops::RangeInclusive<u64>) -> BTreeMap<u64, Home> {
     let authority = Authority::new(ClusterName::new("moving.example").unwrap()).unwrap();
-    let mut ports = Ports::default();
-    let mut address = || SocketAddr::from(([127, 0, 0, 1], ports.take().unwrap()));
     let mut homes = BTreeMap::new();
     for id in nodes {
         let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
         let home = Home {
-            http: address(),
-            quicraft: address(),
+            listener: net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
+            socket: UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
             credentials: CredentialStore::new(issued.credentials(&authority).unwrap()),
             folder: tempfile::tempdir().unwrap(),
             log: Log::default(),
@@ -219,7 +235,7 @@ async fn a_running_cluster_moves_node_by_node() {
     }
     let nodes = homes
         .iter()
-        .map(|(&id, home)| (id, BasicNode::new(home.http)));
+        .map(|(&id, home)| (id, BasicNode::new(home.http_address())));
     let nodes: BTreeMap<_, _> = nodes.collect();
     running[&1].raft.initialize(nodes).await.unwrap();
     let rafts: Rafts = Arc::default();

@@ -23,7 +23,6 @@ use quicraft_transport::openraft_09::{RaftFactory, StateMachineSnapshots, serve,
 use quicraft_transport::{Registration, Transport};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -148,7 +147,10 @@ impl Cluster {
         Self {
             stores: homes.keys().map(|&id| (id, Arc::default())).collect(),
             http: Http {
-                addresses: homes.iter().map(|(&id, home)| (id, home.http)).collect(),
+                addresses: homes
+                    .iter()
+                    .map(|(&id, home)| (id, home.http_address()))
+                    .collect(),
                 client: client.build().unwrap(),
                 responses: Arc::default(),
                 target: 0,
@@ -187,7 +189,7 @@ impl Cluster {
         });
         let mut server = None;
         if release != Release::Quicraft {
-            let listener = TcpListener::bind(self.homes[&id].http).await.unwrap();
+            let listener = self.homes[&id].http_listener();
             let serving = axum::serve(listener, routes(raft.clone()));
             server = Some(tokio::spawn(async move { serving.await.unwrap() }));
         }

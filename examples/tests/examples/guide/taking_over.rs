@@ -40,7 +40,7 @@ fn words() -> GroupName {
 }
 
 fn record(homes: &BTreeMap<u64, Home>, id: u64) -> NodeRecord {
-    NodeRecord::new(id, [homes[&id].quicraft.to_string()])
+    NodeRecord::new(id, [homes[&id].quicraft_address().to_string()])
 }
 
 /// Starts a node with a release that uses the manager.
