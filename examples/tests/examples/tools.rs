@@ -1,6 +1,7 @@
 //! The operator's tools on a cluster of `Node`s. The runbook's test covers the commands that change
 //! the cluster's members, and those for backups and recovery.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -8,6 +9,7 @@ use std::process::{Output, Stdio};
 use futures_util::future::select_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, StateMachine};
+use quicraft_drills::ports::Ports;
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +22,7 @@ const METRICS: [&str; 8] = [
     "quicraft_build_info{version=",
     "quicraft_groups_under_replicated",
     "quicraft_log_sync_seconds_bucket",
-    "quicraft_links",
+    "quicraft_ca_seconds_left",
     "quicraft_apply_seconds",
     "quicraft_log_bytes",
     "quicraft_ready",
@@ -431,8 +433,10 @@ async fn node_serves_its_metrics_on_the_configured_port() {
     let configure = move |node| names(node).admin_http(address);
     let refused = TestCluster::start(1, configure).await.unwrap_err();
     assert!(refused.to_string().contains(&address.to_string()));
-    drop(taken);
 
+    let mut ports = Ports::default();
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take().unwrap()));
+    let configure = move |node| names(node).admin_http(address);
     let cluster = TestCluster::start(1, configure).await.unwrap();
     let shard = cluster
         .node(1)
