@@ -166,26 +166,45 @@ async fn query_of_all_shards_runs_on_32_local_replicas_concurrently() {
     cluster.shutdown().await.unwrap();
 }
 
+/// Sends 4,000 slow queries concurrently, checks that the excess is refused as overloaded, and returns
+/// the number of refusals.
+///
 /// The shard finishes about 770 queries per second, so the burst is twice what fits into its timeout.
+async fn refusals_in_burst(shard: &Shard<Archive>) -> usize {
+    let shard = shard.clone().with_timeout(Duration::from_secs(3));
+    let request = Request::Sleep(Duration::from_millis(500));
+    // Threads are added cautiously until the shard knows that its queries wait.
+    join_all([(); 2].map(|()| shard.query(request.clone()))).await;
+    let mut queries = JoinSet::new();
+    for _ in 0..4_000 {
+        let shard = shard.clone();
+        let request = request.clone();
+        queries.spawn(async move { shard.query(request).await });
+    }
+    let results = queries.join_all().await;
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(!errors.is_empty());
+    let other = errors.iter().find(|error| !is_overloaded(error));
+    assert!(other.is_none(), "{other:?}");
+    errors.len()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_of_slow_queries_is_refused_as_overloaded_and_the_rest_is_served() {
+    const BURSTS_MAX: usize = 5;
+
     let (cluster, shards) = leader_and_outsider().await;
-    for shard in shards {
-        let shard = shard.with_timeout(Duration::from_secs(3));
-        let request = Request::Sleep(Duration::from_millis(500));
-        // Threads are added cautiously until the shard knows that its queries wait.
-        join_all([(); 2].map(|()| shard.query(request.clone()))).await;
-        let mut queries = JoinSet::new();
-        for _ in 0..4_000 {
-            let shard = shard.clone();
-            let request = request.clone();
-            queries.spawn(async move { shard.query(request).await });
+    for shard in &shards {
+        // A shard stops adding threads for a while if dozens of threads on the machine compete for
+        // the CPUs. Other tests can cause that, so one burst may not show the shard's capacity.
+        let mut refusals = Vec::new();
+        while !refusals.iter().any(|&count| count < 3_200) {
+            assert!(
+                refusals.len() < BURSTS_MAX,
+                "too many refusals: {refusals:?}"
+            );
+            refusals.push(refusals_in_burst(shard).await);
         }
-        let results = queries.join_all().await;
-        let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-        assert!((1..3_200).contains(&errors.len()), "{}", errors.len());
-        let other = errors.iter().find(|error| !is_overloaded(error));
-        assert!(other.is_none(), "{other:?}");
     }
     cluster.shutdown().await.unwrap();
 }
