@@ -340,6 +340,18 @@ async fn with_outvoted_replica(replicas: usize) -> (TestCluster, Vec<u64>, u64) 
     (cluster, replicas, other)
 }
 
+/// Starts one node more than the account has `replicas`. The replicas are compared only on request.
+async fn with_one_spare_node(replicas: usize) -> TestCluster {
+    let configure = move |node: NodeBuilder| {
+        node.configure_manager(|config| config.compare_interval = None)
+            .shards::<Account>("account", 1)
+            .queries::<Account>()
+            .replicas("account", replicas)
+    };
+    let nodes = replicas as u64 + 1;
+    TestCluster::start(nodes, configure).await.unwrap()
+}
+
 /// Checks that every survivor ends up with an account of 100, and accepts a deposit.
 async fn assert_right(cluster: TestCluster) {
     cluster.wait_until_balanced().await.unwrap();
@@ -407,12 +419,7 @@ async fn older_replica_replaces_an_outvoted_survivor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repair_avoids_a_survivor_whose_digest_fails_without_a_majority() {
-    let configure = |node: NodeBuilder| {
-        let node = node.configure_manager(|config| config.compare_interval = None);
-        let node = node.shards::<Account>("account", 1).queries::<Account>();
-        node.replicas("account", 4)
-    };
-    let mut cluster = TestCluster::start(5, configure).await.unwrap();
+    let mut cluster = with_one_spare_node(4).await;
     let [first, second, intact, damaged] = account(cluster.node(1)).replicas()[..] else {
         panic!("the shard has four replicas");
     };
@@ -499,12 +506,7 @@ async fn repair_ends_and_leaves_its_only_copy_outvoted() {
 /// There is no evidence against the lost node's replica, but it must not outrank the survivors.
 #[tokio::test(flavor = "multi_thread")]
 async fn repair_removes_a_lost_node_from_a_shard_whose_survivors_differ() {
-    let configure = |node: NodeBuilder| {
-        let node = node.configure_manager(|config| config.compare_interval = None);
-        let node = node.shards::<Account>("account", 1).queries::<Account>();
-        node.replicas("account", 3)
-    };
-    let mut cluster = TestCluster::start(4, configure).await.unwrap();
+    let mut cluster = with_one_spare_node(3).await;
     let [lost, intact, wrong] = account(cluster.node(1)).replicas()[..] else {
         panic!("the shard has three replicas");
     };
