@@ -22,6 +22,14 @@ struct State {
     lines: Option<Vec<String>>,
 }
 
+impl State {
+    fn push_line(&mut self, micros: u128, what: impl fmt::Display) {
+        if let Some(lines) = &mut self.lines {
+            lines.push(format!("{micros:>10} {what}"));
+        }
+    }
+}
+
 /// A datagram that a node has sent. Its contents are left out, because some hold the wall clock.
 #[derive(Hash)]
 pub(crate) struct Datagram {
@@ -56,19 +64,16 @@ impl Trace {
 
     /// Records an event at the current time, and formats it only if the lines are kept.
     pub(crate) fn add(&self, what: &(impl Hash + fmt::Display)) {
-        let (at, mut state) = (self.begin.elapsed().as_micros(), lock(&self.state));
+        let at = self.begin.elapsed().as_micros();
+        let mut state = lock(&self.state);
         (at, what).hash(&mut state.hasher);
-        if let Some(lines) = &mut state.lines {
-            lines.push(format!("{at:>10} {what}"));
-        }
+        state.push_line(at, what);
     }
 
     /// Adds a line that does not count towards the hash, so it may differ between identical runs.
     pub(crate) fn annotate(&self, what: impl fmt::Display) {
         let at = self.begin.elapsed().as_micros();
-        if let Some(lines) = &mut lock(&self.state).lines {
-            lines.push(format!("{at:>10} {what}"));
-        }
+        lock(&self.state).push_line(at, what);
     }
 
     /// Returns the hash of all events in order, and the lines, each prefixed with its time in
