@@ -107,6 +107,8 @@ pub(super) async fn join(
             }
         }
         cluster.pause().await;
+        // Meanwhile, the peers may have reported that this node was removed.
+        cluster.check_not_failed()?;
     };
 
     if disk.blank {

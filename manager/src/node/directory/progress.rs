@@ -39,6 +39,18 @@ pub(crate) enum Phase {
     Failed(ClusterError),
 }
 
+impl Phase {
+    /// Changes to the `next` phase unless that would undo a failure, and returns whether it has. One
+    /// task may find that the node was removed while another is still joining the cluster.
+    pub(crate) fn advance(&mut self, next: Self) -> bool {
+        let undoes_failure = matches!(self, Self::Failed(_)) && !matches!(next, Self::Failed(_));
+        if !undoes_failure {
+            *self = next;
+        }
+        !undoes_failure
+    }
+}
+
 /// The subject of a problem that [`Progress`] records.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
@@ -248,6 +260,16 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_of_the_join_does_not_undo_a_failure() {
+        let mut phase = Phase::Asking(BTreeMap::new());
+        assert!(phase.advance(Phase::Failed(ClusterError::ShuttingDown)));
+        for late in [Phase::Asking(BTreeMap::new()), Phase::Running] {
+            assert!(!phase.advance(late));
+            assert!(matches!(phase, Phase::Failed(_)), "{phase:?}");
+        }
+    }
 
     /// A node can learn the leader from a heartbeat before it receives the membership in the log.
     #[test]
