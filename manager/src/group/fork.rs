@@ -62,10 +62,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let Some(term) = self.fork_terms(C::Term::default()).next() else {
             return Ok(false);
         };
-        let other_voter = self.voter_ids().find(|id| id != self.node_id());
-        if let Some(other) = other_voter
-            && self.competes()
-        {
+        if self.competes() {
+            // A repair may have just made this replica the only voter. It must not vote for itself
+            // while it leads, because openraft would keep it leading with an uncommitted vote.
+            let Some(other) = self.voter_ids().find(|id| id != self.node_id()) else {
+                return Ok(false);
+            };
             let is_granted = self.grant_vote(term, other).await?;
             if !is_granted {
                 return Ok(false);
