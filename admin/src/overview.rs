@@ -617,7 +617,7 @@ impl MemberSeen {
         )
     }
 
-    fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         matches!(
             Life::from_label(&self.life),
             Some(Life::Dead | Life::Failed)

@@ -475,6 +475,26 @@ fn dead_node_and_restored_node_without_a_replica_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn repair_is_advised_if_only_a_dead_node_has_the_data_of_a_shard() {
+    let steps_if_lost = |life_of_second| {
+        let change_shard = |shard: &mut Value| {
+            with_voters(&["down"; 3])(shard);
+            shard["leader"] = Value::Null;
+            shard["members"][1]["life"] = json!(life_of_second);
+        };
+        let diagnosis = diagnose_with(1, &[3], with_symptom(&[1, 2], "starting"), change_shard);
+        advice_for(&diagnosis, "not responding").if_lost
+    };
+    assert_eq!(steps_if_lost("alive"), [Step::Repair { nodes: [3].into() }]);
+
+    // Node 2 has not opened its replica yet, so it may have the data.
+    let await_both = Step::Await {
+        nodes: [1, 2].into(),
+    };
+    assert_eq!(steps_if_lost("dead").first(), Some(&await_both));
+}
+
+#[test]
 fn restore_is_not_finished_for_a_shard_that_has_no_restored_voter() {
     let change = with_symptom(&[4], "restored");
     let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));

@@ -12,7 +12,7 @@ use quicraft_manager::{GroupName, GroupVerdict, VoterState};
 use self::nodes::{
     broken_links, distant_nodes, other_cluster, silent_nodes, symptoms, wrong_clocks,
 };
-use self::outage::{Outage, revived};
+use self::outage::{Outage, is_empty_on_responding_nodes, revived};
 use super::effects::{Effect, Effects};
 use super::reported::{ReportedError, is_health_report};
 use super::{Advice, Step};
@@ -56,19 +56,20 @@ impl Cause {
     }
 
     /// Returns whether this cause accounts for the trouble of `group`.
-    fn explains(&self, overview: &Overview, group: &GroupName, verdict: &GroupVerdict) -> bool {
+    fn explains(&self, overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> bool {
         let impairs_voter = verdict
             .impaired()
             .any(|voter| self.nodes.contains(&voter.node));
         if !impairs_voter {
             return false;
         }
-        let concerns_group = self.groups.is_empty() || self.groups.contains(group);
+        let concerns_group = self.groups.is_empty() || self.groups.contains(&group.name);
         if !concerns_group {
             return false;
         }
         if self.is_silence && !verdict.is_served() {
-            return needs_silent_nodes(overview, verdict);
+            return needs_silent_nodes(overview, verdict)
+                || is_empty_on_responding_nodes(overview, group);
         }
         true
     }
@@ -115,7 +116,7 @@ fn assign_groups(overview: &Overview, causes: &mut [Cause]) -> Vec<Cause> {
         };
         let mut is_explained = false;
         for cause in causes.iter_mut() {
-            if effect != Effect::Unused && cause.explains(overview, &group.name, &verdict) {
+            if effect != Effect::Unused && cause.explains(overview, group, &verdict) {
                 cause.effects.add_group(effect, &group.name);
                 is_explained = true;
             }

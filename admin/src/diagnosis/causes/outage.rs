@@ -11,8 +11,8 @@ use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
 use super::Cause;
 use crate::diagnosis::{Advice, Step};
-use crate::labels::{RefusalKind, SymptomKind};
-use crate::overview::{GroupSeen, Overview};
+use crate::labels::{Health, RefusalKind, SymptomKind};
+use crate::overview::{GroupSeen, NodeSeen, Overview};
 
 /// The nodes that do not take part in the cluster at the moment.
 #[derive(Clone)]
@@ -71,7 +71,7 @@ impl<'a> Outage<'a> {
         for node in &overview.nodes {
             // A node that is still opening its replicas has not shown yet what it holds.
             let is_opening =
-                node.has_symptom(SymptomKind::Starting) && lacks_replica(overview, node.node);
+                node.has_symptom(SymptomKind::Starting) && awaits_replica(overview, node.node);
             let is_cut_off = node.is_hidden && !outage.doubtful.contains(&node.node);
             if is_opening || is_cut_off || node.has_symptom(SymptomKind::Stopping) {
                 outage.returning.insert(node.node);
@@ -120,7 +120,15 @@ impl<'a> Outage<'a> {
         }
 
         let best_case = revived(&expected, |node| self.doubtful.contains(&node));
-        best_case.is_served()
+        if best_case.is_served() {
+            return true;
+        }
+        // An empty replica counts as down, but it can vote for a replica that has the data.
+        let has_doubtful_voter = expected
+            .voters
+            .iter()
+            .any(|voter| self.doubtful.contains(&voter.node));
+        has_doubtful_voter && is_empty_on_responding_nodes(self.overview, group)
     }
 
     /// Returns the broken nodes that vote in a group that is down.
@@ -301,12 +309,38 @@ impl<'a> Outage<'a> {
     }
 }
 
-/// Returns whether `node` is a voter of a group in which its replica does not run.
-fn lacks_replica(overview: &Overview, node: u64) -> bool {
-    overview.groups.iter().any(|group| {
-        group
-            .verdict()
-            .impaired()
-            .any(|voter| voter.node == node && voter.state == VoterState::Down)
-    })
+/// Returns whether `node` is a voter of a group in which its replica does not run, but may still do so.
+fn awaits_replica(overview: &Overview, node: u64) -> bool {
+    overview
+        .groups
+        .iter()
+        .any(|group| is_down_in(group, node) && !is_empty_on_responding_nodes(overview, group))
+}
+
+fn is_down_in(group: &GroupSeen, node: u64) -> bool {
+    group
+        .verdict()
+        .impaired()
+        .any(|voter| voter.node == node && voter.state == VoterState::Down)
+}
+
+/// Returns whether every voter of `group` that responds has opened its replica and found it empty.
+/// Those nodes report that they are starting, but only a silent node can have the group's data.
+pub(super) fn is_empty_on_responding_nodes(overview: &Overview, group: &GroupSeen) -> bool {
+    if group.health() == Some(Health::NotBootstrapped) {
+        return false;
+    }
+    let is_empty = |node: &NodeSeen| {
+        let is_open = group
+            .members
+            .iter()
+            .any(|member| member.node == node.node && !member.is_down());
+        is_open && is_down_in(group, node.node) && node.has_symptom(SymptomKind::Starting)
+    };
+    let verdict = group.verdict();
+    let mut voters = overview
+        .responding_nodes()
+        .filter(|node| verdict.voters.iter().any(|voter| voter.node == node.node))
+        .peekable();
+    voters.peek().is_some() && voters.all(is_empty)
 }
