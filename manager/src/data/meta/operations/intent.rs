@@ -111,7 +111,8 @@ impl fmt::Display for Intent {
             Self::Retire { family } => write!(f, "retire {family}"),
             Self::Repair { nodes, .. } => {
                 let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
-                write!(f, "repair the loss of nodes {}", nodes.join(", "))
+                let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+                write!(f, "repair the loss of {noun} {}", nodes.join(", "))
             }
         }
     }
