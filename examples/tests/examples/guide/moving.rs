@@ -83,7 +83,7 @@ impl Running {
             drop(answering.await);
         }
         if let Some((transport, _)) = self.transport {
-            transport.shutdown(DEADLINE).await;
+            assert!(transport.shutdown(DEADLINE).await.tasks_ended);
         }
     }
 }

@@ -127,7 +127,7 @@ impl Node {
             drop(server.await);
         }
         if let Some((transport, _)) = self.transport {
-            transport.shutdown(DEADLINE).await;
+            assert!(transport.shutdown(DEADLINE).await.tasks_ended);
         }
     }
 }
