@@ -13,6 +13,7 @@ use quicraft_manager::{
     LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager, Reach,
     Voter, VoterState,
 };
+use quicraft_transport::close::CloseCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -402,7 +403,11 @@ impl NodeSeen {
     }
 
     pub(crate) fn refused_handshake(&self) -> Option<RefusedHandshake<'_>> {
-        self.refusal.as_deref().map(RefusedHandshake::from_label)
+        // A dial can reach a node that is shutting down. That refusal needs no fix.
+        self.refusal
+            .as_deref()
+            .filter(|&label| label != CloseCode::Shutdown.label())
+            .map(RefusedHandshake::from_label)
     }
 
     /// Returns the problems in the node's health report.
