@@ -13,7 +13,6 @@ use quicraft_manager::{
     LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager, Reach,
     Voter, VoterState,
 };
-use quicraft_transport::close::CloseCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -403,11 +402,7 @@ impl NodeSeen {
     }
 
     pub(crate) fn refused_handshake(&self) -> Option<RefusedHandshake<'_>> {
-        // A dial can reach a node that is shutting down. That refusal needs no fix.
-        self.refusal
-            .as_deref()
-            .filter(|&label| label != CloseCode::Shutdown.label())
-            .map(RefusedHandshake::from_label)
+        self.refusal.as_deref().map(RefusedHandshake::from_label)
     }
 
     /// Returns the problems in the node's health report.

@@ -135,18 +135,6 @@ fn node_that_is_expected_back_comes_before_any_step_that_loses_writes() {
 }
 
 #[test]
-fn handshake_that_meets_a_shutdown_is_not_a_problem_of_its_own() {
-    let diagnosis = diagnose(5, &[5], |id, node| {
-        if id == 5 {
-            node["is_restarting"] = json!(true);
-            node["refusal"] = json!("SHUTDOWN");
-        }
-    });
-    let cause = &diagnosis.findings[0].cause;
-    assert!(cause.starts_with("Node 5 has shut down"), "{cause}");
-}
-
-#[test]
 fn repair_names_every_node_that_may_be_lost() {
     let diagnosis = diagnose(5, &[4, 5], |id, node| {
         if id == 5 {

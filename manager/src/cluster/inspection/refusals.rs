@@ -52,6 +52,17 @@ impl LinkRefusal {
             Self::Code(CloseCode::StaleIncarnation | CloseCode::MissedRestore)
         )
     }
+
+    /// Returns whether this refusal of a handshake still explains a missing link at the given `age`.
+    fn is_relevant(self, is_by_peer: bool, age: Duration) -> bool {
+        if self.is_about_restore() {
+            // This refusal does not expire, because a stale node stops dialling. Ignore it if this
+            // node is the stale one, because the peer is not at fault then.
+            return !is_by_peer;
+        }
+        // A handshake can coincide with a shutdown, which leaves nothing for an operator to fix.
+        self != Self::Code(CloseCode::Shutdown) && age < REFUSAL_AGE_MAX
+    }
 }
 
 impl Cluster {
@@ -67,16 +78,10 @@ impl Cluster {
         let refusal = status.last_refusal?;
         let reason = LinkRefusal::of_handshake(&refusal);
 
-        let is_recent = if reason.is_about_restore() {
-            // This refusal does not expire, because a stale node stops dialling. Ignore it if this
-            // node is the stale one, because the peer is not at fault then.
-            !refusal.by_peer
-        } else {
-            refusal.at.elapsed() < REFUSAL_AGE_MAX
-        };
+        let is_relevant = reason.is_relevant(refusal.by_peer, refusal.at.elapsed());
         let has_linked_since = status.state == LinkState::Up
             || status.last_close.is_some_and(|close| close.at > refusal.at);
-        if !is_recent || has_linked_since {
+        if !is_relevant || has_linked_since {
             return None;
         }
         Some(reason)
@@ -145,6 +150,24 @@ const fn certificate_problem(alert: u8) -> Option<LinkRefusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusal_is_relevant_only_while_it_may_need_a_fix() {
+        for (code, is_by_peer, age, is_relevant) in [
+            (CloseCode::NotMember, true, Duration::ZERO, true),
+            (CloseCode::NotMember, true, REFUSAL_AGE_MAX, false),
+            (CloseCode::StaleIncarnation, false, REFUSAL_AGE_MAX, true),
+            (CloseCode::StaleIncarnation, true, Duration::ZERO, false),
+            (CloseCode::Shutdown, true, Duration::ZERO, false),
+            (CloseCode::Shutdown, false, Duration::ZERO, false),
+        ] {
+            assert_eq!(
+                LinkRefusal::Code(code).is_relevant(is_by_peer, age),
+                is_relevant,
+                "{code:?} after {age:?}, by the peer: {is_by_peer}"
+            );
+        }
+    }
 
     #[test]
     fn only_alerts_about_certificates_are_recognized() {
