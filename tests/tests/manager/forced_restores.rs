@@ -327,3 +327,37 @@ async fn returning_holder_of_abandoned_writes_stops_and_keeps_them() {
         }
     }
 }
+
+/// The repair can give the empty replica a log and make it the only voter while that replica is
+/// comparing its log with those of its peers. The slow link to node 5 prolongs each comparison.
+#[tokio::test(start_paused = true)]
+async fn repair_takes_over_a_replica_whose_restore_is_being_finished() {
+    for delay in (0..3_000).step_by(500) {
+        let mut cluster = ManagedCluster::of(5, 0).await;
+        cluster.manager(1).activate_release(soon()).await.unwrap();
+        let backup = cluster.back_up(2).await;
+        let group = NewGroup::new(orders(0), [1, 2]);
+        cluster.create(1, group).await.unwrap();
+        until!(cluster.hosts(0).contains(&2));
+        cluster.try_write(2, "lost").await.unwrap();
+
+        cluster.crash_all(&[1, 2]);
+        cluster.host(2).restore(&backup);
+        cluster.begin(2).await;
+        until!(restore_state(&cluster, 2) == RestoreState::Behind);
+        forget(&cluster, &[2, 3, 4, 5]).await;
+        until!(cluster.hosts(0).contains(&2));
+        for node in cluster.nodes() {
+            node.link_down(1).await;
+        }
+        cluster.set_round_trip(2, 5, SECOND);
+        cluster.node(2).transport.finish_restore();
+
+        sleep(delay * MS).await;
+        let repairer = cluster.manager(3);
+        // A repair asks to be repeated if the replica changes while it is being inspected.
+        until!(repairer.repair([1].into(), None, &change()).await.is_ok());
+        until!(restore_state(&cluster, 2) == RestoreState::Finished);
+        cluster.try_write(2, "later").await.unwrap();
+    }
+}
