@@ -124,6 +124,21 @@ async fn removed_node_is_notified_and_cannot_rejoin() {
     assert_matches!(again.await, Err(ClusterError::Refused(it)) if it == expected);
 }
 
+/// The node learns of its removal while its attempt to join still waits for node 3.
+#[tokio::test(start_paused = true)]
+async fn attempt_to_join_does_not_hide_a_removal() {
+    let mut cluster = ManagedCluster::of(4, 0).await;
+    cluster.remove(1, 4).await.unwrap();
+    cluster.crash_all(&[3, 4]);
+    cluster.begin_empty(4).await;
+    let manager = cluster.manager(4);
+    within(manager.excluded()).await.unwrap();
+
+    sleep(2 * cluster.spec.manager.ask_timeout).await;
+    let formed = manager.wait_for_cluster_formation(SECOND).await;
+    assert_matches!(formed, Err(ClusterError::Gone { node: 4, .. }));
+}
+
 #[tokio::test(start_paused = true)]
 async fn requests_fail_immediately_on_a_node_that_was_removed_while_it_was_down() {
     let mut cluster = ManagedCluster::of(3, 1).await;
