@@ -428,16 +428,16 @@ async fn unauthorised_or_unconfirmed_caller_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_serves_its_metrics_on_the_configured_port() {
+    let start_on =
+        |address: SocketAddr| TestCluster::start(1, move |node| names(node).admin_http(address));
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let configure = move |node| names(node).admin_http(address);
-    let refused = TestCluster::start(1, configure).await.unwrap_err();
+    let refused = start_on(address).await.unwrap_err();
     assert!(refused.to_string().contains(&address.to_string()));
 
     let mut ports = Ports::default();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take().unwrap()));
-    let configure = move |node| names(node).admin_http(address);
-    let cluster = TestCluster::start(1, configure).await.unwrap();
+    let cluster = start_on(address).await.unwrap();
     let shard = cluster
         .node(1)
         .shards::<Names>("names")
