@@ -495,6 +495,22 @@ fn repair_is_advised_if_only_a_dead_node_has_the_data_of_a_shard() {
 }
 
 #[test]
+fn repair_is_not_advised_if_an_empty_replica_can_vote_for_a_returning_one() {
+    let change = |id, node: &mut Value| {
+        with_symptom(&[1], "starting")(id, node);
+        node["is_restarting"] = json!(id == 2);
+    };
+    let diagnosis = diagnose_with(1, &[2, 3], change, with_voters(&["down"; 3]));
+    assert_eq!(
+        advice_for(&diagnosis, "not responding").if_lost,
+        [
+            Step::Await { nodes: [2].into() },
+            Step::Replace { nodes: [3].into() }
+        ]
+    );
+}
+
+#[test]
 fn restore_is_not_finished_for_a_shard_that_has_no_restored_voter() {
     let change = with_symptom(&[4], "restored");
     let diagnosis = diagnose_with(1, &[], change, with_voters(&["storing"; 3]));

@@ -98,10 +98,28 @@ impl<'a> Outage<'a> {
         verdict
     }
 
+    /// Returns the verdict on `group` as it would be once the nodes that `is_back` selects have returned.
+    fn verdict_after_return(
+        &self,
+        group: &GroupSeen,
+        is_back: impl Fn(u64) -> bool,
+    ) -> GroupVerdict {
+        let verdict = self.verdict_without_silent(group);
+        let is_responding = |node| self.responding.contains(&node);
+        let regains_silent_voter = verdict
+            .voters
+            .iter()
+            .any(|voter| is_back(voter.node) && !is_responding(voter.node));
+        // An empty replica counts as down, but it can vote for a replica that returns with the data.
+        if regains_silent_voter && is_empty_on_responding_nodes(self.overview, group) {
+            return revived(&verdict, |node| is_back(node) || is_responding(node));
+        }
+        revived(&verdict, is_back)
+    }
+
     /// Returns the verdict on `group` as it would be once the expected nodes have returned.
     fn expected_verdict(&self, group: &GroupSeen) -> GroupVerdict {
-        let verdict = self.verdict_without_silent(group);
-        revived(&verdict, |node| self.returning.contains(&node))
+        self.verdict_after_return(group, |node| self.returning.contains(&node))
     }
 
     /// Returns the groups that the responding nodes do not serve.
@@ -114,21 +132,11 @@ impl<'a> Outage<'a> {
 
     /// Returns whether only the doubtful nodes could give `group` its majority back.
     fn depends_on_doubtful(&self, group: &GroupSeen) -> bool {
-        let expected = self.expected_verdict(group);
-        if expected.can_commit() {
+        if self.expected_verdict(group).can_commit() {
             return false;
         }
-
-        let best_case = revived(&expected, |node| self.doubtful.contains(&node));
-        if best_case.is_served() {
-            return true;
-        }
-        // An empty replica counts as down, but it can vote for a replica that has the data.
-        let has_doubtful_voter = expected
-            .voters
-            .iter()
-            .any(|voter| self.doubtful.contains(&voter.node));
-        has_doubtful_voter && is_empty_on_responding_nodes(self.overview, group)
+        let may_return = |node| self.returning.contains(&node) || self.doubtful.contains(&node);
+        self.verdict_after_return(group, may_return).is_served()
     }
 
     /// Returns the broken nodes that vote in a group that is down.
