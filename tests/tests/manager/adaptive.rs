@@ -76,18 +76,37 @@ async fn growing_round_trip_causes_no_election_and_no_gap() {
     assert_eq!(cluster.terms(), terms);
 }
 
+/// Returns the number of frames that all nodes have sent to each other.
+fn sent_frames(cluster: &ManagedCluster) -> u64 {
+    let mut frames = 0;
+    for node in cluster.nodes() {
+        for peer in cluster.nodes().filter(|peer| peer.id != node.id) {
+            let lanes = node.link(peer.id).lanes;
+            frames += lanes.iter().map(|lane| lane.sent_frames).sum::<u64>();
+        }
+    }
+    frames
+}
+
 #[tokio::test(start_paused = true)]
 async fn idle_traffic_does_not_depend_on_the_number_of_groups() {
-    let mut sent = Vec::new();
+    let mut frame_counts = Vec::new();
     for groups in [1, 60] {
         let cluster = sleeping(groups, 2 * MS).await;
         sleep(3 * SECOND).await;
-        let (before, terms) = (cluster.switch.total().sent, cluster.terms());
+        let terms = cluster.terms();
+        let frames_before = sent_frames(&cluster);
+        let datagrams_before = cluster.switch.total().sent;
         sleep(20 * SECOND).await;
-        sent.push(cluster.switch.total().sent - before);
+        let frames = sent_frames(&cluster) - frames_before;
+        let datagrams = cluster.switch.total().sent - datagrams_before;
+        // The number of datagrams varies between runs, because an acknowledgement needs its own
+        // datagram unless a frame happens to be due.
+        assert_below(datagrams, frames * 8 / 5);
         assert_eq!(cluster.terms(), terms);
+        frame_counts.push(frames);
     }
-    assert!(sent[1] * 10 <= sent[0] * 11, "{sent:?}");
+    assert_below(frame_counts[1], frame_counts[0] * 102 / 100);
 }
 
 #[tokio::test(start_paused = true)]
