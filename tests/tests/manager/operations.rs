@@ -191,6 +191,8 @@ async fn node_that_connects_the_others_cannot_be_drained_from_any_node() {
 #[tokio::test(start_paused = true)]
 async fn groups_count_as_served_while_their_leaders_move() {
     let cluster = recording(adaptive("", 3, 4)).await;
+    // A node that is still starting does not vouch for a group that has no leader.
+    until!(cluster.nodes().all(|node| node.manager.health().is_ready()));
     let moves = async {
         for node in [1, 2, 3, 1, 2, 3] {
             cluster.transfer(1, &orders(0), node).await;
