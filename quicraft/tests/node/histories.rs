@@ -144,6 +144,11 @@ async fn forked_without_node_1() -> TestCluster {
             .unwrap();
     }
     assert_eq!(add(cluster.node(2), 1).await, 2);
+    // If node 1 returned before the others had caught up, they would find that the logs have
+    // diverged, and wait for an operator.
+    for node in [2, 3] {
+        cluster.node(node).wait_until_ready(PATIENCE).await.unwrap();
+    }
     cluster
 }
 
