@@ -17,7 +17,7 @@ use crate::simulation::Report;
 /// The argument that makes the nemesis call [`play_as_child`].
 pub const CHILD_ARGUMENT: &str = "--child";
 
-/// The default of [`Launcher::timeout`]. It is fifty times as long as the longest ordinary run.
+/// The default of [`Launcher::timeout`]. It leaves room for the slowest seeds on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Starts the processes in which runs are played.
