@@ -59,7 +59,9 @@ fn reserve_ports() -> (u16, TcpListener) {
         let is_free = |port| TcpListener::bind(port).is_ok() && UdpSocket::bind(port).is_ok();
         ports.all(is_free).then_some((digits, listener))
     });
-    reserved.next().unwrap()
+    reserved
+        .next()
+        .expect("100 consecutive ports from 30000 to 32699 should be free; stop leftover nodes")
 }
 
 /// Runs `commands` on the runbook's cluster of three nodes.
