@@ -67,7 +67,7 @@ async fn shard_continues_from_its_survivor_and_refuses_a_lost_node() {
     // Every replica has applied the commands after this.
     cluster.compare_replicas().await.unwrap();
     let refused = cluster.node(caller).repair(lost, None).await.unwrap_err();
-    assert_error(&refused, ErrorKind::Rejected, "is not lost");
+    assert_error(&refused, ErrorKind::Rejected, "is still connected");
 
     for &node in lost {
         cluster.kill(node).await.unwrap();

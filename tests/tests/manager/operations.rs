@@ -235,18 +235,19 @@ async fn replacement_never_gives_one_of_three_zones_two_votes() {
     assert_eq!(seen, [[1, 2, 3].into(), [2, 3, 4].into()].into());
 }
 
-/// A link outlives its peer by the idle timeout, which is longer than a repair waits.
+/// A link outlives its peer by the idle timeout, which in this cluster is longer than a repair
+/// waits.
 #[tokio::test(start_paused = true)]
-async fn repair_asks_to_be_repeated_if_a_lost_node_has_only_just_failed() {
+async fn repair_asks_to_be_repeated_if_a_lost_node_has_just_failed() {
     let mut cluster = recording(ManagedSpec::new(1..=3, 0)).await;
-    // The link could close during an election in the `meta` group.
+    // Crash a follower, because an election could delay the repair until the link has closed.
     let failed = if leads_any(&cluster, 3) { 2 } else { 3 };
     cluster.crash_all(&[failed]);
     let lost = [failed].into();
     let manager = cluster.manager(1);
 
     let refusal = manager.plan_repair(&lost, None, soon()).await.unwrap_err();
-    assert!(refusal.to_string().contains("try again"), "{refusal}");
+    assert_says(&refusal, "has just failed, try again");
 
     for node in cluster.nodes() {
         node.link_down(failed).await;

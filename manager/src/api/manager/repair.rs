@@ -25,6 +25,9 @@ impl RaftManager {
     /// Returns [`ClusterError::Meta`] if the `meta` group has no majority, which needs a
     /// [recovery](crate::recovery).
     ///
+    /// A node that has just failed counts as reaching the survivors until its links time out. In that
+    /// case, try again after a few seconds.
+    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.

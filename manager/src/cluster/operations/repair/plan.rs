@@ -116,8 +116,8 @@ pub(super) async fn plan_within(
 fn objection(findings: &Findings) -> Option<String> {
     if let Some(Connection { lost, survivor }) = findings.connected {
         return Some(format!(
-            "node {lost} is not lost, because node {survivor} reaches it; remove it instead, or try \
-             again if it has only just failed"
+            "node {lost} is still connected to node {survivor}; if node {lost} has just failed, \
+             try again in a few seconds, and if it is running, remove it instead"
         ));
     }
     if let Some(reason) = findings.reason_for(Obstacle::Passing) {
