@@ -59,9 +59,10 @@ fn reserve_ports() -> (u16, TcpListener) {
         let is_free = |port| TcpListener::bind(port).is_ok() && UdpSocket::bind(port).is_ok();
         ports.all(is_free).then_some((digits, listener))
     });
-    reserved
-        .next()
-        .expect("100 consecutive ports from 30000 to 32699 should be free; stop leftover nodes")
+    let Some(reservation) = reserved.next() else {
+        panic!("no block of 100 ports from 30000 to 32699 is free; stop any leftover nodes");
+    };
+    reservation
 }
 
 /// Runs `commands` on the runbook's cluster of three nodes.
