@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,38 +22,72 @@ use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_manager::log_store::LogStoreOptions;
 use quicraft_manager::storage::{Checkpoint, Machine, State, Storage};
 use quicraft_manager::{
-    ClusterSpec, GroupFactory, Meta, NewGroup, NodeRecord, RaftManager, RaftManagerConfig,
-    RequestOptions, ShardFamily, StoredGroup, group_factory, raft_config,
+    ClientSession, ClusterSpec, CommandId, GroupFactory, GroupName, Meta, NewGroup, NodeRecord,
+    RaftManager, RaftManagerConfig, SessionLimits, SessionTable, ShardFamily, StoredGroup,
+    group_factory, raft_config,
 };
 use quicraft_transport::openraft_010::RaftTiming;
 use quicraft_transport::{Incarnation, Transport, TransportConfig};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-// A shard's command is the name of a counter to increment, and its response is the new value.
-openraft::declare_raft_types!(Shard: D = String, R = u64);
+/// The command that increments a counter.
+///
+/// If a shard's leader changes, the proposer may not learn whether its command was applied. The ID
+/// lets the proposer repeat the command without counting twice.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Increment {
+    id: CommandId,
+    name: String,
+}
 
-#[derive(Default)]
-struct Counters(BTreeMap<String, u64>);
+impl fmt::Display for Increment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "increment {}", self.name)
+    }
+}
+
+// The response is the counter's new value, or `None` if the shard no longer remembers the session.
+openraft::declare_raft_types!(Shard: D = Increment, R = Option<u64>);
+
+/// The state of one shard.
+#[derive(Serialize, Deserialize)]
+struct Counters {
+    values: BTreeMap<String, u64>,
+    sessions: SessionTable<u64>,
+}
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self {
+            values: BTreeMap::new(),
+            sessions: SessionTable::new(SessionLimits::default()),
+        }
+    }
+}
 
 impl State for Counters {
-    type Command = String;
-    type Response = u64;
+    type Command = Increment;
+    type Response = Option<u64>;
 
-    fn apply(&mut self, _index: u64, name: String) -> io::Result<u64> {
-        let counter = self.0.entry(name).or_default();
-        *counter += 1;
-        Ok(*counter)
+    fn apply(&mut self, index: u64, increment: Increment) -> io::Result<Option<u64>> {
+        let applied = self.sessions.apply(increment.id, index, || {
+            let value = self.values.entry(increment.name).or_default();
+            *value += 1;
+            *value
+        });
+        Ok(applied.ok())
     }
 
     fn checkpoint(&self) -> io::Result<Checkpoint> {
-        let json = serde_json::to_vec(&self.0)?;
+        let json = serde_json::to_vec(self)?;
         Ok(Box::new(move |file: &mut dyn Write| file.write_all(&json)))
     }
 
     fn restore(&mut self, file: &mut dyn Read) -> io::Result<()> {
-        self.0 = serde_json::from_reader(file)?;
+        *self = serde_json::from_reader(file)?;
         Ok(())
     }
 }
@@ -103,15 +138,35 @@ fn start(authority: &Authority, id: u64, data: &Path) -> Result<Node, Box<dyn Er
     })
 }
 
-/// Increments a counter. Works on any node.
-async fn count(
+/// A node's session with each shard.
+type Sessions = BTreeMap<GroupName, ClientSession<Shard>>;
+
+async fn open_sessions(
     node: &RaftManager,
+    shards: &ShardFamily,
+) -> Result<Sessions, Box<dyn Error>> {
+    let mut sessions = Sessions::new();
+    for name in shards.groups() {
+        let shard = node.group::<Shard, ShardMachine>(&name)?;
+        let deadline = Instant::now() + LIMIT;
+        let session = ClientSession::open(&shard, SessionLimits::default(), deadline).await?;
+        sessions.insert(name, session);
+    }
+    Ok(sessions)
+}
+
+/// Increments a counter exactly once, and returns its new value. Works on any node.
+async fn count(
+    sessions: &Sessions,
     shards: &ShardFamily,
     name: String,
 ) -> Result<u64, Box<dyn Error>> {
-    let shard = node.group::<Shard, ShardMachine>(&shards.group_of(name.as_bytes()))?;
-    let options = RequestOptions::until(Instant::now() + LIMIT);
-    Ok(shard.propose(name, options).await?.response)
+    let session = &sessions[&shards.group_of(name.as_bytes())];
+    let deadline = Instant::now() + LIMIT;
+    let proposed = session
+        .propose(deadline, |id| Increment { id, name })
+        .await?;
+    Ok(proposed.response.ok_or("the session has expired")?)
 }
 
 /// Returns the sum of all counters, including every increment acknowledged before the call.
@@ -124,7 +179,7 @@ async fn sum(node: &RaftManager, shards: &ShardFamily) -> Result<u64, Box<dyn Er
             .query(ReadPolicy::ReadIndex, deadline, Machine::clone)
             .await?;
         sum += machine
-            .read(|Counters(counters)| counters.values().sum::<u64>())
+            .read(|counters| counters.values.values().sum::<u64>())
             .await?;
     }
     Ok(sum)
@@ -162,16 +217,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .initialize_cluster(spec, meta, group, factory(&node.storage))
             .await?;
     }
+    let mut sessions = Vec::new();
     for node in &nodes {
         node.manager.wait_for_cluster_formation(LIMIT).await?;
+        sessions.push(open_sessions(&node.manager, &shards).await?);
     }
 
     // Count 1,000 visits to 250 pages, concurrently on all nodes.
     let visits = stream::iter(0..1_000).map(|visit| {
-        let node = &nodes[visit % 3].manager;
-        count(node, &shards, format!("page {}", visit % 250))
+        let page = format!("page {}", visit % 250);
+        count(&sessions[visit % 3], &shards, page)
     });
-    let counted: Vec<u64> = visits.buffer_unordered(64).try_collect().await?;
+    // A session refuses a command that is a whole window ahead of its oldest unfinished command.
+    let window = usize::try_from(SessionLimits::default().window)?;
+    let counted: Vec<u64> = visits.buffered(window).try_collect().await?;
     let Node {
         transport, manager, ..
     } = &nodes[2];
