@@ -49,7 +49,7 @@ impl fmt::Display for Increment {
     }
 }
 
-// The response is the counter's new value, or `None` if the shard no longer remembers the session.
+// The response is the counter's new value, or `None` if the shard has evicted the session.
 openraft::declare_raft_types!(Shard: D = Increment, R = Option<u64>);
 
 /// The state of one shard.
@@ -156,6 +156,8 @@ async fn open_sessions(
 }
 
 /// Increments a counter exactly once, and returns its new value. Works on any node.
+///
+/// After an error, the increment may have been applied, so calling this again could count twice.
 async fn count(
     sessions: &Sessions,
     shards: &ShardFamily,
@@ -166,7 +168,8 @@ async fn count(
     let proposed = session
         .propose(deadline, |id| Increment { id, name })
         .await?;
-    Ok(proposed.response.ok_or("the session has expired")?)
+    let evicted = "the shard has evicted this session, so the outcome is unknown";
+    Ok(proposed.response.ok_or(evicted)?)
 }
 
 /// Returns the sum of all counters, including every increment acknowledged before the call.
@@ -229,6 +232,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         count(&sessions[visit % 3], &shards, page)
     });
     // A session refuses a command that is a whole window ahead of its oldest unfinished command.
+    // Unlike `buffer_unordered`, `buffered` never runs that far ahead.
     let window = usize::try_from(SessionLimits::default().window)?;
     let counted: Vec<u64> = visits.buffered(window).try_collect().await?;
     let Node {
