@@ -2,10 +2,8 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Quicraft 0.1.0 uses protocol version 3, 0.1.1 uses version 4, 0.1.2 uses version 5,
-/// 0.1.3 uses version 6, 0.1.4 uses version 7, and 0.1.5 uses version 8. All protocol changes
-/// between 0.1.5 and the next release belong to version 9.
-pub const PROTOCOL_VERSION: u16 = 9;
+/// All protocol changes between two releases share one version. PROTOCOL.md lists them.
+pub const PROTOCOL_VERSION: u16 = 10;
 
 /// Returns the version of the Raft message format that belongs to a protocol version. The two
 /// version numbers are always equal, so changing the Raft message format requires a new protocol
@@ -115,13 +113,13 @@ mod tests {
     /// the tests were written for.
     #[test]
     fn golden_version() {
-        assert_eq!(PROTOCOL_VERSION, 9);
+        assert_eq!(PROTOCOL_VERSION, 10);
     }
 
     /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 9));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 10));
         assert_eq!(Versions::new(4, 3), None);
     }
 

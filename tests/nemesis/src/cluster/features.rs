@@ -91,7 +91,11 @@ impl Features {
         let has_repair = features.has_factor && !has_old_protocol && percent(25);
         // The rules of a repair differ in version 7.
         if !has_old_protocol && percent(if has_repair { 33 } else { 12 }) {
-            features.first_protocol = Some(if seed.is_multiple_of(3) { 7 } else { 8 });
+            features.first_protocol = Some(match seed % 6 {
+                0 => 7,
+                3 => 8,
+                _ => 9,
+            });
         }
         if !has_repair {
             return features;
@@ -174,6 +178,7 @@ impl fmt::Display for Features {
             (self.first_protocol == Some(6), "protocol 6"),
             (self.first_protocol == Some(7), "protocol 7"),
             (self.first_protocol == Some(8), "protocol 8"),
+            (self.first_protocol == Some(9), "protocol 9"),
             (self.has_disaster && !self.has_repair, "disaster"),
             (self.has_repair, "repair"),
             (self.loses_states, "lost states"),

@@ -44,7 +44,7 @@ fn decoded(frame: &[u8]) -> Result<AppendEntriesRequest<TestConfig>, WireError> 
 /// Protocol rules R4, V1: the version numbers and method numbers have the specified values.
 #[test]
 fn versions() {
-    assert_eq!(RAFT_WIRE_VERSION, 9);
+    assert_eq!(RAFT_WIRE_VERSION, 10);
     assert_eq!((RaftCodec::ID, CODEC_ID), (1, 1));
     assert_eq!(
         [
