@@ -206,9 +206,10 @@ fn link_status(own: u64, link: quicraft_transport::LinkStatus) -> LinkStatus {
         last_problem: link.last_problem,
         undecodable: link.undecodable.map(|entry| {
             let reader = if entry.sent { peer } else { own };
+            // The decoder's error may quote the entry, so only the log has it.
             format!(
-                "node {reader} cannot read entry {} of group {}: {}",
-                entry.index, entry.group, entry.reason
+                "node {reader} cannot read entry {} of group {}",
+                entry.index, entry.group
             )
         }),
         last_code: link

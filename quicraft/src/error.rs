@@ -15,7 +15,8 @@ use quicraft_manager::recovery::RecoveryError;
 use quicraft_manager::{ClusterError, GroupName, InvalidConfig, NewFamilyError, RequestError};
 use quicraft_storage::StorageError;
 use quicraft_transport::openraft_010::CodecError;
-use quicraft_transport::{IncarnationError, StartError};
+use quicraft_transport::redacted::escape;
+use quicraft_transport::{IncarnationError, Redacted, StartError};
 
 /// See [`Error::exit_code`]. Neither systemd nor `sysexits.h` gives this code a meaning.
 const REMOVED_EXIT_CODE: u8 = 10;
@@ -51,7 +52,8 @@ pub enum ErrorKind {
 /// An error from a node or a shard.
 ///
 /// `Display` shows the cause and the remedy. `Debug` and the alternate format `{:#}` show the details
-/// and the sources.
+/// and the sources. Only those two show the text of a state machine's error or panic, which may quote
+/// your data. Every format has one line.
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -97,6 +99,17 @@ impl Error {
         self.inner.downcast_ref()
     }
 
+    /// Formats the error and its sources for peers and the status, without their private details.
+    pub(crate) fn redacted(&self) -> String {
+        let mut text = self.to_string();
+        let mut next = self.source();
+        while let Some(source) = next {
+            text = format!("{text}: {source}");
+            next = source.source();
+        }
+        text
+    }
+
     /// Returns a function that wraps an I/O error with the operation and the path.
     pub(crate) fn io(
         action: &'static str,
@@ -115,15 +128,11 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.inner, f)?;
         if f.alternate() {
-            let mut next = self.source();
-            while let Some(source) = next {
-                write!(f, ": {source}")?;
-                next = source.source();
-            }
+            f.write_str(&Redacted::reveal(&*self.inner))
+        } else {
+            f.write_str(&escape(&self.inner.to_string()))
         }
-        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::SystemTime;
 
+use quicraft_transport::Redacted;
 use quicraft_transport::large_buffer::LargeBuffer;
 use quicraft_transport::openraft_010::{CodecError, LargeValue};
 use serde::Serialize;
@@ -439,9 +440,10 @@ impl<S: StateMachine> StreamingStateMachine for S {
         let mut bytes = LargeBuffer::default();
         io::copy(input, &mut bytes)?;
         *self = LargeValue::decode_all(&bytes, S::may_ignore).map_err(|error| match error {
-            CodecError::IgnoredField { .. } => io::Error::other(format!(
-                "{error}; run a release that has this field, or allow the loss with \
-                 StateMachine::may_ignore"
+            CodecError::IgnoredField { .. } => io::Error::other(Redacted::new(
+                "loading would lose a field; run a release that has the field, or allow the loss \
+                 with StateMachine::may_ignore",
+                error,
             )),
             error => io::Error::other(error),
         })?;

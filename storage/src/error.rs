@@ -1,11 +1,12 @@
 //! The errors of [`Storage`](crate::Storage) and its state machines.
 
 use std::error::Error as _;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fmt, io};
 
-use quicraft_transport::GroupId;
+use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::{GroupId, Redacted};
 
 use crate::log_store::LogStoreError;
 
@@ -27,7 +28,26 @@ impl Damage {
     }
 }
 
+/// Makes the text of an error from the application's state private, and keeps the error's kind.
+pub(crate) fn redact(error: io::Error) -> io::Error {
+    // An error of the operating system has no text of its own.
+    let Some(inner) = error.get_ref() else {
+        return error;
+    };
+    if inner.is::<Redacted>() {
+        return error;
+    }
+    let redacted = match inner.downcast_ref::<CodecError>() {
+        Some(codec_error) => codec_error.redacted(),
+        None => Redacted::new("the application reported an error", Redacted::reveal(inner)),
+    };
+    io::Error::new(error.kind(), redacted)
+}
+
 /// An error from a node's storage or from one of its state machines.
+///
+/// The text of a state machine's error or panic is [redacted](Redacted). Use [`Redacted::reveal`] to
+/// read it.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -127,7 +147,8 @@ impl StorageError {
         }
     }
 
-    /// Returns the error message, followed by the messages of all its sources.
+    /// Returns the error message, followed by the messages of all its sources, without their
+    /// [private details](Redacted).
     pub fn in_full(&self) -> String {
         let mut text = self.to_string();
         let mut cause = self.source();
@@ -139,9 +160,24 @@ impl StorageError {
     }
 }
 
-/// openraft keeps only the message of an error, so the message includes the sources.
 impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
-        Self::other(error.in_full())
+        Self::other(WithSources(error))
     }
 }
+
+/// An error whose message includes its sources, because openraft keeps only the message.
+#[derive(Debug)]
+struct WithSources(StorageError);
+
+impl fmt::Display for WithSources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            f.write_str(&Redacted::reveal(&self.0))
+        } else {
+            f.write_str(&self.0.in_full())
+        }
+    }
+}
+
+impl std::error::Error for WithSources {}

@@ -200,7 +200,8 @@ mod tests {
             losses.map(|(_, lost)| lost.to_string()).collect()
         };
         checks.run();
-        let panicked = "a file cannot be checked, because it panicked: of a bug";
+        let panicked =
+            "a file cannot be checked, because it panicked (the node's log has the details)";
         assert_eq!(losses(), [panicked, "a is missing"]);
         drop((panicking, failing));
         assert!(losses().is_empty());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::GroupId;
+use quicraft_transport::{GroupId, Redacted};
 use tokio::sync::Semaphore;
 
 use crate::limits::READ_THREADS_MAX;
@@ -126,6 +126,6 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result
         } else {
             "no message"
         };
-        Err(io::Error::other(format!("it panicked: {message}")))
+        Err(io::Error::other(Redacted::new("it panicked", message)))
     })
 }

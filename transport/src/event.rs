@@ -17,6 +17,7 @@ use crate::admission::AdmissionRefusal;
 use crate::close::{CloseClass, CloseCode};
 use crate::frame::Lane;
 use crate::limits::{BATCH_PAUSE_MIN, EVENTS_KEPT_MAX};
+use crate::redacted::escape;
 
 /// An event reported by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,7 +219,7 @@ pub enum Event {
         /// `true` if this node sent the entry and the peer cannot decode it, or `false` if this
         /// node cannot decode it.
         sent: bool,
-        /// The decoder's error message.
+        /// The decoder's error message, which may quote the entry.
         reason: String,
     },
     /// A handler panicked. The call was refused, and the link stays up.
@@ -672,12 +673,14 @@ impl fmt::Display for EventText<'_> {
             Event::EntryUndecodable { peer, group, index, sent: true, reason } => write!(
                 f,
                 "node {peer} cannot decode entry {index} of group {group} and needs to be \
-                 upgraded: {reason}"
+                 upgraded: {}",
+                escape(reason)
             ),
             Event::EntryUndecodable { peer, group, index, sent: false, reason } => write!(
                 f,
                 "this node cannot decode entry {index} of group {group} from node {peer} and \
-                 needs to be upgraded: {reason}"
+                 needs to be upgraded: {}",
+                escape(reason)
             ),
             Event::HandlerPanicked { peer, group } => {
                 write!(f, "the handler of group {group} panicked on a call from node {peer}")

@@ -210,6 +210,8 @@ pub mod openraft_09;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 mod raft_common;
 mod raft_limits;
+#[doc(hidden)]
+pub mod redacted;
 mod refusal;
 mod renamed;
 mod roster;
@@ -240,6 +242,8 @@ pub use quicraft_certs as certs;
 #[cfg(not(feature = "issuing"))]
 pub use quicraft_identity as certs;
 pub use quicraft_identity::NodeId;
+#[doc(inline)]
+pub use redacted::Redacted;
 pub use refusal::{Refusal, RefusalCode};
 #[cfg(feature = "openraft-09-network")]
 #[expect(deprecated, reason = "re-exported under its former name")]

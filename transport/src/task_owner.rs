@@ -18,6 +18,8 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::Redacted;
+
 /// The number of characters of a panic's message that are kept.
 const MESSAGE_CHARS_MAX: usize = 200;
 
@@ -25,19 +27,20 @@ thread_local! {
     static HAS_DRILLS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A background task that has panicked.
+/// A background task that has panicked. `Display` leaves out the panic's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TaskFailure {
     /// The path of the function that the task ran.
     pub task: String,
-    /// The start of the panic's message.
+    /// The start of the panic's message, which may quote the application's data.
     pub message: String,
 }
 
 impl fmt::Display for TaskFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} panicked with {:?}", self.task, self.message)
+        let summary = format!("{} panicked", self.task);
+        fmt::Display::fmt(&Redacted::new(summary, &self.message), f)
     }
 }
 
@@ -236,9 +239,11 @@ mod tests {
         assert_eq!(owner.failure(), None);
         owner.own(fail(1)).await;
         owner.own(fail(2)).await;
+        let failure = owner.failure().unwrap();
         assert_eq!(
-            owner.failure().unwrap().to_string(),
-            r#"quicraft_transport::task_owner::tests::fail panicked with "1 is wrong""#
+            format!("{failure:#}"),
+            "quicraft_transport::task_owner::tests::fail panicked: 1 is wrong"
         );
+        assert!(!failure.to_string().contains("is wrong"), "{failure}");
     }
 }

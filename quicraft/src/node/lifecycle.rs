@@ -82,7 +82,7 @@ impl Lifecycle {
             host.report(&error);
             // Do not record a fault if the node stops because an operator has removed it.
             if error.kind() != ErrorKind::Stopped {
-                transport.set_fault(&format!("{error:#}"));
+                transport.set_fault(&error.redacted());
             }
             drop(host.stopped.set(error));
             stop.cancel();

@@ -12,6 +12,7 @@ use quicraft_admin::{
 };
 use quicraft_manager::recovery::StoppedNode;
 use quicraft_manager::{ClusterSpec, FactoryError, RaftManager};
+use quicraft_transport::Redacted;
 
 use super::shard_sets::{check_all_declared, create, retire};
 use super::{Node, NodeBuilder};
@@ -80,7 +81,7 @@ impl NodeBuilder {
         let result = self.run(task).await;
         quicraft_admin::logging::finish();
         if let Err(error) = result {
-            eprintln!("{}", one_line(&*error));
+            eprintln!("{}", Redacted::reveal(&*error));
             std::process::exit(1);
         }
         std::process::exit(0)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quicraft_storage::Checkpoint;
+use quicraft_transport::Redacted;
 
 use super::entry::{Response, decode, encode_response};
 use super::files::Files;
@@ -55,10 +56,9 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
         // Fail if the command cannot be decoded. Skipping it would make this replica differ from
         // those that can decode it.
         let command = decode(command).map_err(|error| {
-            let error = error.in_full();
-            io::Error::other(format!(
-                "{error}; run a release of the application that knows this command"
-            ))
+            let summary = "the command cannot be decoded; run a release of the application that \
+                           knows this command";
+            io::Error::other(Redacted::new(summary, error.in_full()))
         })?;
 
         self.state.observe(context);

@@ -64,7 +64,7 @@ async fn poisoned_shard_is_left_out_only_if_it_is_discarded() {
     let (builder, export) = (cluster.builder(1), directory.path().join("export"));
     let error = builder.recover(&[], |_| true).await.unwrap_err();
     assert_error(&error, ErrorKind::Storage, "counters/0 is unusable");
-    assert_error(&error, ErrorKind::Storage, "the counter is poisoned");
+    assert_error(&error, ErrorKind::Storage, "it panicked");
 
     let builder = builder.discard_shards(first());
     builder.export(export).await.unwrap();

@@ -684,7 +684,7 @@ async fn rebuild_does_not_copy_a_damaged_leader_that_no_comparison_has_found_yet
     node.rebuild_replica(name, 3).await.unwrap();
     assert_intact(cluster.node(3)).await;
     let error = node.rebuild_replica_from(name, 3, 1).await.unwrap_err();
-    assert_error(&error, ErrorKind::Rejected, "t has a damaged page");
+    assert_error(&error, ErrorKind::Rejected, "its digest failed");
     node.rebuild_replica(name, 1).await.unwrap();
     assert_intact(cluster.node(1)).await;
     cluster.shutdown().await.unwrap();

@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::{GroupId, Redacted};
 
 use super::format::VERSION;
 use super::limits::{ENTRY_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
@@ -176,6 +176,15 @@ fn whose(group: Option<GroupId>) -> String {
     }
 }
 
+/// Logs a codec's error, which may quote a command, and returns a form that the status may show.
+fn log_and_redact(group: GroupId, what: &str, error: &CodecError) -> Box<Redacted> {
+    tracing::error!(
+        target: "quicraft::log_store", group = group.get(), error = Redacted::reveal(error),
+        "the {what} does not fit the group's types"
+    );
+    Box::new(error.redacted())
+}
+
 impl LogStoreError {
     /// Returns a function that converts an encoding error to [`Self::Unwritable`]. `what` names the
     /// kind of value that was being written.
@@ -186,7 +195,7 @@ impl LogStoreError {
         move |source| Self::Unwritable {
             group,
             what,
-            source: Arc::new(source),
+            source: Arc::new(CodecError::Encode(log_and_redact(group, what, &source))),
         }
     }
 
@@ -199,7 +208,7 @@ impl LogStoreError {
         move |source| Self::Unreadable {
             group,
             what,
-            source: Arc::new(source),
+            source: Arc::new(CodecError::Decode(log_and_redact(group, what, &source))),
         }
     }
 

@@ -7,10 +7,12 @@ use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::Redacted;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::{Machine, State, encode};
+use crate::error::redact;
 use crate::limits::REBUILD_PAUSE;
 use crate::lock::lock;
 use crate::snapshot::{OnUnreadable, lacks_room};
@@ -77,13 +79,13 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.check()?;
         let measure = move || {
             let _turn = turn;
-            let checkpoint = applied.state.checkpoint()?;
+            let checkpoint = applied.state.checkpoint().map_err(redact)?;
             drop(applied);
 
             let mut room = Room {
                 left: Some(bytes_max),
             };
-            checkpoint(&mut room)?;
+            checkpoint(&mut room).map_err(redact)?;
             let left = room.left.ok_or(io::ErrorKind::FileTooLarge)?;
             Ok(bytes_max - left)
         };
@@ -135,7 +137,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         if let Err(error) = &built {
             tracing::error!(
                 target: "quicraft::storage",
-                group = self.0.group.get(), error = error.in_full(),
+                group = self.0.group.get(), error = Redacted::reveal(error),
                 "cannot build a snapshot; the group keeps running, but its log keeps growing"
             );
         }
@@ -166,13 +168,19 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.check()?;
         let this = self.clone();
         let runner = snapshots.runner();
-        let capture = move || Ok((applied.position.clone(), applied.state.checkpoint()?));
+        let capture = move || {
+            let checkpoint = applied.state.checkpoint().map_err(redact)?;
+            Ok((applied.position.clone(), checkpoint))
+        };
         let (meta, checkpoint) = runner.run(capture).await?;
 
         runner.simulate(SimulatedWork::Copy(self.0.group)).await;
         let write = move || {
             let _turn = turn;
-            checkpoint(&mut meter.wrap(draft.data()))?;
+            let saved = checkpoint(&mut meter.wrap(draft.data()));
+            // Prefer the disk's own error, whose text is public, to the state's version of it.
+            draft.check()?;
+            saved.map_err(redact)?;
             let contents = draft.commit(&encode::<C>(&meta)?)?;
 
             let length = contents.length();

@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::Redacted;
 use quicraft_transport::openraft_010::portable_digest;
 use serde::Serialize;
 use tokio::sync::{OwnedRwLockReadGuard, watch};
 use tokio::time::{Instant, sleep};
 
 use super::{Applied, Machine, State};
+use crate::error::redact;
 use crate::limits::DIGEST_RETRY_PAUSE;
 use crate::runner::Runner;
 use crate::snapshot::Suspicion;
@@ -216,6 +218,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         }
 
         let runner = self.0.snapshots.runner().clone();
+        let group = self.0.group.get();
         let shared = Arc::downgrade(&self.0);
         drop(C::spawn(async move {
             let mut taken = compute(&runner, applied).await;
@@ -231,6 +234,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
                         taken.took += first_took;
                     }
                 }
+            }
+            if let Err(error) = &taken.value {
+                tracing::error!(
+                    target: "quicraft::storage", group, error = Redacted::reveal(error),
+                    "cannot compute the digest of the state"
+                );
             }
             debug_assert!(
                 matches!(*digests.0.stage.borrow(), Stage::Running),
@@ -256,7 +265,7 @@ async fn compute<C: RaftTypeConfig, S: State>(
             None => Ok(None),
         }
     };
-    let value = runner.run(compute).await.map_err(Arc::new);
+    let value = runner.run(compute).await.map_err(redact).map_err(Arc::new);
     TakenDigest {
         index,
         value,

@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Applied, Durable, Machine, State, encode};
 use crate::copies::Holder;
+use crate::error::redact;
 use crate::limits::{REBUILD_PAUSE, UNREAD_SNAPSHOT_LIFETIME};
 use crate::lock::lock;
 use crate::log_store::{GroupLog, LogProgress};
@@ -262,7 +263,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         self.check()?;
         let work = move || {
             let position = applied.position.clone();
-            let output = work(files(&mut applied)?)?;
+            let output = work(files(&mut applied)?).map_err(redact)?;
             Ok((position, output))
         };
         self.0
@@ -294,7 +295,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         };
         let flag = [u8::from(is_installed)];
         let position = encode::<C>(&applied.position)?;
-        state.commit(&[&storage[..], &flag, &position].concat())?;
+        let stored = [&storage[..], &flag, &position].concat();
+        state.commit(&stored).map_err(redact)?;
 
         // Update the size here too, because a few short commands can make the files too large for a
         // copy long before the next sync.

@@ -20,8 +20,8 @@ use openraft::type_config::alias::{
     DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
 use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftTypeConfig};
-use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
+use quicraft_transport::{GroupId, Redacted};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, SetOnce};
 use tokio::time::Instant;
@@ -31,6 +31,7 @@ use self::durable::Durability;
 pub use self::reads::ReadError;
 use self::reads::Reads;
 pub use self::state::{Checkpoint, Durable, State};
+use crate::error::redact;
 use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
 use crate::lock::lock;
 use crate::restart::RestartCheck;
@@ -276,7 +277,14 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     fn fail(&self, error: StorageError) -> StorageError {
         // Keep the first failure, because later ones result from it.
-        drop(self.0.failure.set(error.clone()));
+        let is_first = self.0.failure.set(error.clone()).is_ok();
+        if is_first {
+            tracing::error!(
+                target: "quicraft::storage",
+                group = self.0.group.get(), error = Redacted::reveal(&error),
+                "the state machine has failed"
+            );
+        }
         error
     }
 
@@ -332,7 +340,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         let length = contents.length();
         let meter = self.0.snapshots.meter(CopyStage::Loading, length);
         let mut input = meter.wrap(contents.reader());
-        let restored = state.restore(&mut input);
+        let restored = state.restore(&mut input).map_err(redact);
 
         *lock(&self.0.snapshot_bytes) = Some(length);
         self.0.snapshots.copies().size().set_loaded(length);
@@ -438,7 +446,8 @@ where
             let response = match entry.payload {
                 EntryPayload::Blank => C::R::default(),
                 EntryPayload::Normal(command) => {
-                    catch_panic(|| applied.state.apply(index, command)).map_err(|source| {
+                    let apply = || applied.state.apply(index, command).map_err(redact);
+                    catch_panic(apply).map_err(|source| {
                         self.fail(StorageError::Apply {
                             group: self.0.group,
                             index,

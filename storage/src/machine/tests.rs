@@ -155,7 +155,9 @@ async fn missing_or_damaged_files_are_refused() {
 async fn half_applied_state_is_neither_read_nor_saved() {
     let directory = stored().await;
     let mut group = Group::open(&open(directory.path())).await.unwrap();
-    let message = group.apply("panic").await.unwrap_err().to_string();
+    let error = group.apply("panic").await.unwrap_err();
+    assert!(!error.to_string().contains("a bad"), "{error}");
+    let message = Redacted::reveal(&error);
     assert!(message.contains("entry 2: it panicked: a bad"), "{message}");
     assert!(group.machine.failed().now_or_never().is_some());
     group.machine.read(|_| ()).await.unwrap_err();
@@ -169,7 +171,9 @@ async fn failed_snapshot_is_reported_and_does_not_stop_the_group() {
     let mut group = Group::open(&open(directory.path())).await.unwrap();
     group.apply("!").await.unwrap();
     assert_eq!(group.snapshot().await, None);
-    let message = group.machine.snapshot_error().unwrap().in_full();
+    let error = group.machine.snapshot_error().unwrap();
+    assert!(!error.in_full().contains("a bad state"), "{error:?}");
+    let message = Redacted::reveal(&error);
     assert!(message.contains("a bad state"), "{message}");
     assert_eq!(snapshot_files(&directory), ["7.snapshot"]);
     group.apply("c").await.unwrap();
@@ -415,7 +419,9 @@ async fn digest_of(entries: &[&str]) -> (u64, Result<u64, String>) {
     let TakenDigest { index, value, .. } = machine.digests().taken().await.unwrap();
     (
         index,
-        value.map(Option::unwrap).map_err(|error| error.to_string()),
+        value
+            .map(Option::unwrap)
+            .map_err(|error| Redacted::reveal(&error)),
     )
 }
 

@@ -476,6 +476,11 @@ impl Draft {
         &mut self.writer
     }
 
+    /// Returns the error of the first write that has failed, if any has.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.writer.check()
+    }
+
     /// Completes the snapshot, and makes it the group's current one. This function blocks.
     pub(crate) fn commit(self, metadata: &[u8]) -> io::Result<Contents> {
         let accept_any = |_: &Contents| Ok(());

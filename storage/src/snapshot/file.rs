@@ -90,6 +90,11 @@ impl FileWriter {
         {
             self.failure = Some(Arc::new(error));
         }
+        self.check()
+    }
+
+    /// Returns the error of the first write that has failed, if any has.
+    pub(super) fn check(&self) -> io::Result<()> {
         match &self.failure {
             None => Ok(()),
             Some(error) => Err(io::Error::new(error.kind(), Arc::clone(error))),

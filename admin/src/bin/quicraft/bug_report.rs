@@ -1,7 +1,4 @@
 //! The `report` command, which collects the state of all reachable nodes in one archive.
-//!
-//! Nodes of every version report a panic only within the text of an error. This module therefore
-//! parses that text, in order to remove the message of the panic.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -35,9 +32,6 @@ const NODE_FILES: [&str; 3] = ["events.json", "metrics.txt", "settings.txt"];
 
 /// The number of files that are requested concurrently.
 const CONCURRENT_REQUESTS: usize = 8;
-
-/// The word after which an error quotes the message of a panic, in every version of a node.
-const PANIC_MARKER: &str = "panicked";
 
 /// The contents of the archive.
 #[derive(Default)]
@@ -102,8 +96,7 @@ pub(crate) async fn run(session: &Session, path: &Path) -> Result<(), Failure> {
 }
 
 async fn collect(session: &Session) -> Result<Report, Failure> {
-    let mut overview_json: Value = session.get("/admin/overview").await?;
-    remove_panic_messages(&mut overview_json);
+    let overview_json: Value = session.get("/admin/overview").await?;
     let overview: Overview =
         serde_json::from_value(overview_json.clone()).map_err(Failure::Malformed)?;
     let diagnosis = overview
@@ -184,25 +177,9 @@ const fn refusal_status(failure: &Failure) -> Option<StatusCode> {
     }
 }
 
-fn json_file(mut value: Value) -> String {
-    remove_panic_messages(&mut value);
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map`")]
+fn json_file(value: Value) -> String {
     format!("{value:#}\n")
-}
-
-/// Removes the messages of panics from all strings, because they often quote the application's data.
-fn remove_panic_messages(value: &mut Value) {
-    match value {
-        Value::String(text) => {
-            if let Some((before, after)) = text.split_once(PANIC_MARKER)
-                && !after.is_empty()
-            {
-                *text = format!("{before}{PANIC_MARKER} (the node's log has the message)");
-            }
-        }
-        Value::Array(values) => values.iter_mut().for_each(remove_panic_messages),
-        Value::Object(fields) => fields.values_mut().for_each(remove_panic_messages),
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
-    }
 }
 
 fn versions(overview: &Overview) -> String {
