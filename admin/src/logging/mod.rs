@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use std::{env, thread};
 
+use quicraft_transport::redacted::escape;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -123,10 +124,16 @@ fn install(default_filter: &str) -> NonBlocking {
 /// Returns `chosen` if it has a default level, and otherwise adds it to `default_filter`. A
 /// misspelt level is parsed as a target name, and must not disable logging for all other targets.
 fn choose_filter(default_filter: &str, chosen: &str) -> Result<Targets, ParseError> {
-    if chosen.is_empty() {
+    // `Targets` would read an empty part as the level `error` for all targets.
+    let parts: Vec<_> = chosen
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .collect();
+    if parts.is_empty() {
         return default_filter.parse();
     }
-    let chosen: Targets = chosen.parse()?;
+    let chosen: Targets = parts.join(",").parse()?;
     if chosen.default_level().is_some() {
         return Ok(chosen);
     }
@@ -203,7 +210,7 @@ fn log_panic(queue: &NonBlocking, info: &PanicHookInfo<'_>) {
             "panicked"
         );
     } else {
-        push_line(queue, format_args!("thread '{name}' {info}"));
+        push_line(queue, escape(&format!("thread '{name}' {info}")));
     }
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
@@ -294,6 +301,15 @@ mod tests {
         assert!(enables("warning", "quicraft") && !enables("warn", "quicraft"));
         assert!(enables("openraft=info", "quicraft") && enables("openraft=info", "openraft"));
         choose_filter("info", "openraft=loud").unwrap_err();
+    }
+
+    #[test]
+    fn stray_commas_and_spaces_do_not_change_the_filter() {
+        let filter = |chosen| choose_filter("info", chosen).unwrap();
+        for chosen in [",app=off", "app=off,", " app=off , "] {
+            assert_eq!(filter(chosen), filter("app=off"), "{chosen:?}");
+        }
+        assert_eq!(filter(" ,"), filter(""));
     }
 
     #[test]
