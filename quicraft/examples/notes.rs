@@ -102,10 +102,10 @@ struct Arguments {
     /// ID and UDP address of a member; repeat for each member, including this node
     #[arg(long, value_name = "ID=HOST:PORT", required = true, value_parser = parse_member)]
     member: Vec<(u64, String)>,
-    /// Address for clients, probes, metrics and the status page
+    /// Address for clients; without --admin-http, also for probes, metrics and the status page
     #[arg(long, value_name = "IP:PORT")]
     http: SocketAddr,
-    /// Second address for probes, metrics and the status page, which clients cannot crowd out
+    /// Separate address for probes, metrics and the status page, which keeps them from clients
     #[arg(long, value_name = "IP:PORT")]
     admin_http: Option<SocketAddr>,
     /// Number of shards, which can never change
@@ -235,8 +235,11 @@ async fn propose(
 
 async fn run(arguments: Arguments) -> Result<(), AnyError> {
     let node = builder(&arguments).start_or_run(arguments.task).await?;
-    let tools = node.admin().ok_or("the tools are not enabled")?;
-    let router = router(node.shards("notes")?).merge(tools.router());
+    let mut router = router(node.shards("notes")?);
+    if arguments.admin_http.is_none() {
+        let tools = node.admin().ok_or("the tools are not enabled")?;
+        router = router.merge(tools.router());
+    }
     let listener = TcpListener::bind(arguments.http)
         .await
         .map_err(|error| format!("cannot listen on {} (--http): {error}", arguments.http))?;
