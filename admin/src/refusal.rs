@@ -98,6 +98,7 @@ impl From<ClusterError> for Refusal {
             ClusterError::Refused(_)
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
+            | ClusterError::OtherDeclaration { .. }
             | ClusterError::ReleaseTooOld { .. }
             | ClusterError::NotRebuilt { .. }
             | ClusterError::NotRepaired { .. }

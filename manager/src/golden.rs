@@ -616,6 +616,29 @@ fn row_of_whereabouts() -> Row {
     )
 }
 
+fn row_of_evidence() -> Row {
+    use crate::cluster::evidence::Evidence;
+    use crate::cluster::evidence::Replica::{Failed, FailedBefore, Running, Starting, Unused};
+
+    let evidence = Evidence {
+        release: 3,
+        declared: Some([("a".to_owned(), 4)].into()),
+        last_declared: [("b".to_owned(), 2)].into(),
+        replicas: (5..)
+            .zip([Running, Starting, Failed, FailedBefore, Unused])
+            .collect(),
+    };
+    (
+        "EVIDENCE",
+        22,
+        (encoded(&()), ""),
+        (
+            encoded(&evidence),
+            "03 01 01 01 61 04 01 01 62 02 05 0500 0601 0702 0803 0904",
+        ),
+    )
+}
+
 fn row_of_diagnostics() -> Row {
     (
         "DIAGNOSTICS",
@@ -679,6 +702,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     rows.extend(rows_of_repairs());
     rows.push(row_of_whereabouts());
     rows.push(row_of_diagnostics());
+    rows.push(row_of_evidence());
     rows.sort_by_key(|row| row.1);
     check(&rows, include_str!("requests/control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);

@@ -257,7 +257,7 @@ pub(crate) enum Problem {
     },
     #[error(
         "the cluster has shards named {name:?}, which this node does not declare; declare them \
-         again, or delete them with retire_shards or `quicraft shards retire`"
+         again, or see whether `quicraft status` advises deleting them"
     )]
     Unused { name: String },
     #[error("cannot retire the shards {name:?}, because {reason}")]
@@ -334,6 +334,7 @@ impl From<ClusterError> for Error {
             ClusterError::Refused(_)
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
+            | ClusterError::OtherDeclaration { .. }
             | ClusterError::NotRebuilt { .. }
             | ClusterError::NotRepaired { .. }
             | ClusterError::Aborted { .. }

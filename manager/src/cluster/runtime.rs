@@ -10,6 +10,7 @@ use quicraft_transport::{GroupId, Registration};
 use tokio::time::sleep;
 
 use super::controller::Controller;
+use super::evidence::keep_history;
 use super::inspection::comparisons::compare_periodically;
 use super::join::{MetaStartup, join, second_cluster};
 use super::members::formation::Formation;
@@ -213,6 +214,7 @@ impl ClusterRuntime {
             self.switches.clone(),
         ));
         cluster.spawn(releases::offer_until_active(Arc::clone(cluster)));
+        cluster.spawn(keep_history(Arc::clone(cluster)));
         cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));
 
         let formation = Formation {

@@ -70,6 +70,8 @@ pub(crate) mod method {
     pub(crate) const WHEREABOUTS: u16 = 20;
     /// Protocol rule M23: asks for one of the node's files for a bug report.
     pub(crate) const DIAGNOSTICS: u16 = 21;
+    /// Protocol rule M24: asks which families the node declares, and whether its replicas run.
+    pub(crate) const EVIDENCE: u16 = 22;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

@@ -52,8 +52,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error that names the node if one is down or runs an older release, and an error
-    /// if the cluster has no majority for 10 s.
+    /// Returns an error that names the node if one is down, runs an older release, or has a shard that
+    /// is still loading or that the new release cannot run. Also returns an error if the cluster has
+    /// no majority for 10 s.
     ///
     /// # Cancel safety
     ///

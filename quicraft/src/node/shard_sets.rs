@@ -12,19 +12,20 @@ use crate::shard::Host;
 
 /// # Creating and retiring shards
 impl Node {
-    /// Creates shards that were [declared](crate::NodeBuilder::shards) after the cluster had formed. Call
-    /// this once every member runs a release that declares them. Existing shards are not changed.
+    /// Creates shards that were [declared](crate::NodeBuilder::shards) after the cluster had formed.
+    /// Existing shards are not changed.
     ///
     /// # Errors
     ///
-    /// Returns an error if this node does not declare the shards, if so many nodes are down that a
-    /// new shard would have no majority, or if the change does not finish. See [changing the cluster](Node#changing-the-cluster).
+    /// Returns an error if a node that is up does not declare the same number of these shards, if so
+    /// many nodes are down that a new shard would have no majority, or if the change does not finish.
+    /// See [changing the cluster](Node#changing-the-cluster).
     pub fn create_shards<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { create(self.host(), self.manager(), name).await })
     }
 
     /// **Permanently deletes** the shards named `name` and their data from all nodes, and returns
-    /// how many there were. Call this once no member declares them any more.
+    /// how many there were.
     ///
     /// A node ignores shards that it does not declare, and keeps their data, so a rollback finds
     /// them intact. Until they are retired, that node refuses to take a complete backup or to add
@@ -32,9 +33,10 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if this node declares the shards, if its release is not
+    /// Returns an error if any node declares the shards, if this node's release is not
     /// [active](Node::active_release) yet, or if the change does not finish. See [changing the
-    /// cluster](Node#changing-the-cluster).
+    /// cluster](Node#changing-the-cluster). A node that is down counts as declaring the shards,
+    /// unless the cluster has switched past the last release that did.
     pub fn retire_shards<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, Error>> {
         Box::pin(async move { retire(self.host(), self.manager(), name).await })
     }

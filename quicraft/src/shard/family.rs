@@ -169,6 +169,11 @@ impl Families {
         })
     }
 
+    /// Returns the name and the size of each set of shards.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &ShardFamily> {
+        self.0.values().map(|family| &family.keys)
+    }
+
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
         self.0.values().flat_map(|family| &family.slots)
     }

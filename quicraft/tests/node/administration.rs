@@ -340,7 +340,7 @@ async fn undeclared_shards_are_kept_until_they_are_retired() {
     let error = cluster.node(1).retire_shards("file").await.unwrap_err();
     assert_error(&error, ErrorKind::Rejected, "call activate_release first");
     let error = cluster.node(1).remove_node(2).await.unwrap_err();
-    assert_error(&error, ErrorKind::Config, "delete them with retire_shards");
+    assert_error(&error, ErrorKind::Config, "declare them again");
     cluster.reconfigure(both);
     for id in [1, 2] {
         cluster.restart(id).await.unwrap();

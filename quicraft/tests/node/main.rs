@@ -8,6 +8,7 @@ mod configuration;
 mod copies;
 mod disk_space;
 mod durable;
+mod evidence;
 mod failures;
 mod file_state;
 mod histories;

@@ -185,6 +185,21 @@ fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> 
     None
 }
 
+/// Returns the next step towards retiring the shards that no responding node declares.
+fn remedy_for_unused(overview: &Overview) -> &'static str {
+    let versions: BTreeSet<_> = overview.nodes.iter().map(|node| &node.version).collect();
+    let releases: BTreeSet<_> = overview.nodes.iter().map(|node| node.release).collect();
+    if overview.nodes.iter().any(|node| node.silent.is_some()) {
+        "start the nodes that are down; if one is lost, see docs/state-machines.md#shards"
+    } else if versions.len() > 1 || releases.len() > 1 {
+        "finish the upgrade, or declare the shards again"
+    } else if overview.active_release < overview.release.own {
+        "declare them again, or check the status once the cluster has switched to this release"
+    } else {
+        "once you need no rollback, delete them with `quicraft shards retire NAME`"
+    }
+}
+
 /// Returns the cause and the remedy for trouble in a group that no problem of a node explains.
 fn default_cause(
     overview: &Overview,
@@ -197,7 +212,7 @@ fn default_cause(
     match effect {
         Effect::Unused => (
             "the application no longer declares some shards",
-            "once you need no rollback, delete them with `quicraft shards retire NAME`",
+            remedy_for_unused(overview),
         ),
         _ if group.health() == Some(Health::NotBootstrapped) => (
             "some groups have not been bootstrapped yet",

@@ -428,7 +428,9 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns [`ClusterError::NoMajority`], and creates nothing, if too many of a group's nodes
-    /// would be down. Otherwise see [`RaftManager::create_group`].
+    /// would be down. Returns [`ClusterError::OtherDeclaration`] if a node that is up
+    /// [declares its families](GroupFactory::families), but not this one with this size. Otherwise
+    /// see [`RaftManager::create_group`].
     ///
     /// # Cancel safety
     ///
@@ -471,7 +473,9 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// See [`RaftManager::delete_group`].
+    /// Returns [`ClusterError::OtherDeclaration`], and deletes nothing, if a node
+    /// [declares](GroupFactory::families) the family, or is down and may do so. Otherwise see
+    /// [`RaftManager::delete_group`].
     ///
     /// # Cancel safety
     ///
@@ -482,8 +486,7 @@ impl RaftManager {
         name: &str,
         deadline: Instant,
     ) -> Result<usize, ClusterError> {
-        let cluster = &self.runtime()?.cluster;
-        groups::delete(cluster, &|group| group.family() == name, deadline).await
+        groups::delete_family(&self.runtime()?.cluster, name, deadline).await
     }
 
     /// Sets the zone of `node`, or clears it if `zone` is `None`.

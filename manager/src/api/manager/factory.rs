@@ -9,7 +9,7 @@ use quicraft_transport::GroupId;
 use super::RaftManager;
 use crate::cluster::ReplicaFactory;
 use crate::node::directory::Declared;
-use crate::{FactoryError, GroupName, MetaState};
+use crate::{FactoryError, GroupName, MetaState, ShardFamily};
 
 /// Opens and destroys this node's replicas of groups. Implemented by the application.
 ///
@@ -64,6 +64,16 @@ pub trait GroupFactory: Send + Sync + 'static {
     fn runs(&self, name: &GroupName) -> bool {
         let _ = name;
         true
+    }
+
+    /// Returns the families that this release of the application declares. Defaults to `None`, for an
+    /// application that runs whichever groups the cluster has.
+    ///
+    /// If the families are declared, [`create_family`](crate::RaftManager::create_family) and
+    /// [`delete_family`](crate::RaftManager::delete_family) first ask all nodes for theirs, and
+    /// refuse a change that contradicts them.
+    fn families(&self) -> Option<Vec<ShardFamily>> {
+        None
     }
 
     /// Checks that the application's settings fit the groups in `cluster`. This is called twice per
@@ -161,6 +171,10 @@ impl ReplicaFactory for ManagedFactory {
 impl Declared for ManagedFactory {
     fn runs(&self, name: &GroupName) -> bool {
         self.factory.runs(name)
+    }
+
+    fn families(&self) -> Option<Vec<ShardFamily>> {
+        self.factory.families()
     }
 
     fn check(&self, state: &MetaState) -> Result<(), FactoryError> {

@@ -78,8 +78,9 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns [`ClusterError::NotUpgraded`] if a node is down, runs an older release, or uses a
-    /// protocol version below 6. Use [`ClusterError::is_retryable`] to decide whether to retry
-    /// after any other error.
+    /// protocol version below 6. It also does so if a replica is still starting, or has failed
+    /// although it worked in the active release. Use [`ClusterError::is_retryable`] to decide
+    /// whether to retry after any other error.
     ///
     /// # Cancel safety
     ///

@@ -19,7 +19,7 @@ use crate::cluster::inspection::broadcast::{self, Act};
 use crate::cluster::inspection::exports::Exports;
 use crate::cluster::join::admission;
 use crate::cluster::operations::repair::RepairService;
-use crate::cluster::{ClusterRuntime, whereabouts};
+use crate::cluster::{ClusterRuntime, evidence, whereabouts};
 use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::observation::peers::DOUBTS_SINCE;
 use crate::requests::control::{Close, method};
@@ -117,6 +117,7 @@ impl Service for ControlService {
                     let name: String = decoded(&body)?;
                     encoded(&manager.diagnostic_file(&name))
                 }
+                method::EVIDENCE => encoded(&evidence::describe(cluster)),
                 method::VITALS => vitals(&manager, context.version, deadline).await,
                 method::HEALTH => encoded(&manager.monitor().peer_report()),
                 other => Err(Refusal::new(

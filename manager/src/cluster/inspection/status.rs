@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all, join3};
+use futures_util::future::{BoxFuture, join_all, join4};
 use quicraft_transport::close::CloseCode;
 use quicraft_transport::link::LastClose;
 use quicraft_transport::{LinkState, NodeId};
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::refusals::LinkRefusal;
 use crate::cluster::Cluster;
+use crate::cluster::evidence::declared_elsewhere;
 use crate::node::watch::{ClusterStatus, Observations, assemble_with};
 use crate::requests::control::method;
 
@@ -38,10 +39,11 @@ impl Cluster {
                     Some((node, reported))
                 });
             }
-            let (vitals, table, responses) = join3(
+            let (vitals, table, responses, declared) = join4(
                 join_all(vitals),
                 monitor.refresh(nodes.clone(), deadline),
                 self.ask_all(nodes.clone(), method::STATUS, &(), deadline),
+                declared_elsewhere(self, &state, deadline),
             )
             .await;
 
@@ -65,7 +67,9 @@ impl Cluster {
                     .members
                     .iter()
                     .any(|member| member.applied_index.is_some());
-                group.is_unused = !is_running && self.progress.is_unused(&state, &group.name);
+                group.is_unused = !is_running
+                    && self.progress.is_unused(&state, &group.name)
+                    && !declared.contains(group.name.family());
             }
             for node in &mut status.nodes {
                 if node.reach.report().is_some() {

@@ -5,6 +5,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::cluster::evidence::{check_creation, check_deletion};
 use crate::cluster::settings::factors;
 use crate::cluster::spec::check_group_id;
 use crate::data::error::ClusterError;
@@ -99,6 +100,7 @@ pub(crate) fn create_family<'a>(
             if missing.is_empty() {
                 return await_bootstrap(cluster, &names, started, deadline).await;
             }
+            check_creation(cluster, family, deadline).await?;
             place_and_record(cluster, &state, &missing, deadline).await?;
         }
     })
@@ -141,6 +143,23 @@ async fn record_if_fits(
         Err(ClusterError::Meta(RequestError::TooLarge { .. })) => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Deletes the groups of the family `name`, unless a node declares it. Returns their number.
+pub(crate) fn delete_family<'a>(
+    cluster: &'a Cluster,
+    name: &'a str,
+    deadline: Instant,
+) -> BoxFuture<'a, Result<usize, ClusterError>> {
+    Box::pin(async move {
+        let is_chosen = |group: &GroupName| group.family() == name;
+        let state = cluster.current_state(deadline).await?;
+        if !state.groups.keys().any(is_chosen) {
+            return Ok(0);
+        }
+        check_deletion(cluster, name, deadline).await?;
+        delete(cluster, &is_chosen, deadline).await
+    })
 }
 
 /// Records that the groups that `is_chosen` selects are deleted, and waits until this node has applied

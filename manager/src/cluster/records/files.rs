@@ -23,6 +23,9 @@ pub(in crate::cluster) const ZONE: &str = "zone";
 /// The application release that the cluster has switched to.
 pub(in crate::cluster) const RELEASE: &str = "release";
 
+/// The families that this node has declared and the replicas that have failed, each with its release.
+pub(in crate::cluster) const RELEASE_HISTORY: &str = "release-history";
+
 /// The protocol version that the cluster has switched to.
 pub(in crate::cluster) const PROTOCOL: &str = "protocol";
 

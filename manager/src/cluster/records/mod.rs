@@ -3,4 +3,5 @@
 pub(super) mod files;
 pub(super) mod inventory;
 pub(super) mod journal;
+pub(super) mod release_history;
 pub(super) mod unfinished_restore;

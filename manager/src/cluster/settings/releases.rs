@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
+use crate::cluster::evidence::check_switch;
 use crate::cluster::records::files::{PROTOCOL, RELEASE, keep};
 use crate::cluster::replicas::Replicas;
 use crate::cluster::replicas::removal::fail_requests;
@@ -264,7 +265,16 @@ pub(crate) fn record(
         let should_switch_to =
             |version: u16| may_switch_protocol && lacks_protocol(&state, version);
         if is_new_release || should_switch_to(PROTOCOL_VERSION) {
-            match check_all(cluster, &state, release, Instant::now() + patience).await {
+            let until = Instant::now() + patience;
+            let checked = async {
+                let version = check_all(cluster, &state, release, until).await?;
+                // A switch locks out the programs that ran before, so the new one must work.
+                if state.uid != 0 && (release > active_in(&state) || should_switch_to(version)) {
+                    check_switch(cluster, release, until).await?;
+                }
+                Ok(version)
+            };
+            match checked.await {
                 Ok(version) if should_switch_to(version) => {
                     let switch = MetaCommand::Protocol(version);
                     cluster.record(switch, deadline).await?;
@@ -297,8 +307,8 @@ fn is_pending(cluster: &Cluster) -> bool {
     cluster.config().activates_releases && own > 0 && is_behind
 }
 
-/// Switches to this node's release if all nodes run it, unless the switch is held back. Returns
-/// `false` if that has failed for a reason other than an outdated node.
+/// Switches to this node's release if it works on all nodes, unless the switch is held back. Returns
+/// `false` if that has failed for a reason other than a node that is not ready.
 ///
 /// A new cluster switches even to release 0, which records the protocol version of its nodes.
 pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {

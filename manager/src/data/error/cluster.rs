@@ -212,12 +212,23 @@ pub enum ClusterError {
         /// The active release.
         active: u64,
     },
-    /// A node is down or has not been upgraded, so the active release cannot be changed or held, or
-    /// that node cannot join or start. Nothing was changed.
+    /// A node is down, has not been upgraded or cannot run its replicas, so the active release cannot
+    /// be changed or held, or that node cannot join or start. Nothing was changed.
     #[error("node {node} is not ready for a release switch: {reason}")]
     NotUpgraded {
         /// The node's ID.
         node: u64,
+        /// The cause, and the remedy.
+        reason: String,
+    },
+    /// A family was not created or deleted, because that contradicts what a node
+    /// [declares](crate::GroupFactory::families), or may declare. Nothing was changed.
+    #[error("node {node} is not ready for a change of the shards {family:?}: {reason}")]
+    OtherDeclaration {
+        /// The node's ID.
+        node: u64,
+        /// The family's name.
+        family: String,
         /// The cause, and the remedy.
         reason: String,
     },

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::GroupName;
 use crate::data::error::{ClusterError, FactoryError};
 use crate::data::meta::{GroupRecord, Meta, MetaState, NodeStanding};
 use crate::group::{Restore, RestorePhase};
 use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::node::watch::{FormationReport, FormationState};
+use crate::{GroupName, ShardFamily};
 
 /// Returns the reason why a local group is not ready, or `None` if it is ready.
 ///
@@ -67,6 +67,7 @@ pub(crate) enum Subject {
 /// [`GroupFactory`](crate::GroupFactory).
 pub(crate) trait Declared: Send + Sync {
     fn runs(&self, name: &GroupName) -> bool;
+    fn families(&self) -> Option<Vec<ShardFamily>>;
     fn check(&self, state: &MetaState) -> Result<(), FactoryError>;
 }
 
@@ -116,6 +117,15 @@ impl Progress {
     /// Returns whether the application no longer runs the group `name` of the cluster `state`.
     pub(crate) fn is_unused(&self, state: &MetaState, name: &GroupName) -> bool {
         !state.is_meta_group(name) && !self.declared.runs(name)
+    }
+
+    /// Returns the number of groups in each family that the application declares, if it declares them.
+    pub(crate) fn families(&self) -> Option<BTreeMap<String, u32>> {
+        let families = self.declared.families()?;
+        let counts = families
+            .iter()
+            .map(|family| (family.name().to_owned(), family.shards()));
+        Some(counts.collect())
     }
 
     /// Checks that the application can serve the cluster's groups.
