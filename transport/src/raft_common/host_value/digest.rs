@@ -61,7 +61,7 @@ pub(super) fn digest_bytes(bytes: &[u8]) -> u64 {
 
 /// Returns whether the order of the elements is known to matter in the collection `C`. serde
 /// serializes a `HashSet` in the same way as a `Vec`, so only the type tells them apart.
-fn is_ordered<C>() -> bool {
+pub(super) fn is_ordered<C>() -> bool {
     let ordered = [
         "&[",
         "&alloc::vec::Vec<",

@@ -7,10 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::BytesMut;
 use rmp::Marker;
+use serde::{Serialize, Serializer};
 
 use super::digest::digest_bytes;
+use super::encoding::Encoding;
 use super::named::{ShapeError, read_lengths, take};
+use super::tree::Tree;
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::VALUE_DEPTH_MAX;
 
@@ -39,6 +43,96 @@ struct Loss {
 struct Gain {
     count: i64,
     data: i64,
+}
+
+/// Checks that `value`, which was [decoded](super::decode_value) from `bytes`, has the data of every
+/// field in those bytes, except for the fields for whose names `may_ignore` returns `true`.
+///
+/// The check encodes the value into the empty `buffer`, and usually finds the same bytes there.
+///
+/// # Errors
+///
+/// Returns [`CodecError::IgnoredField`] if data was lost, and [`CodecError::Encode`] if serialization
+/// fails.
+pub fn check_decoded<T: Serialize>(
+    bytes: &[u8],
+    value: &T,
+    may_ignore: fn(&str) -> bool,
+    buffer: &mut BytesMut,
+) -> Result<(), CodecError> {
+    let Some((&tag, stored)) = bytes.split_first() else {
+        return Ok(());
+    };
+    let Some(encoding) = Encoding::of_tag(tag) else {
+        return Ok(());
+    };
+    encoding.encode(value, buffer)?;
+    check_in(encoding, stored, buffer, may_ignore)
+}
+
+/// Works like [`check`] for values in any encoding.
+fn check_in(
+    encoding: Encoding,
+    stored: &[u8],
+    kept: &[u8],
+    may_ignore: fn(&str) -> bool,
+) -> Result<(), CodecError> {
+    let convert = match encoding {
+        Encoding::MessagePack | Encoding::PackedMessagePack => {
+            return check(stored, kept, may_ignore);
+        }
+        Encoding::Json => convert_json,
+        Encoding::Tree => convert_tree,
+        // A decoder cannot skip a field that has no name.
+        Encoding::Positional => return Ok(()),
+    };
+    if stored == kept {
+        return Ok(());
+    }
+    check(&convert(stored)?, &convert(kept)?, may_ignore)
+}
+
+/// Converts JSON to MessagePack.
+fn convert_json(bytes: &[u8]) -> Result<BytesMut, CodecError> {
+    let value: serde_json::Value =
+        serde_json::from_slice(bytes).map_err(|source| CodecError::Decode(Box::new(source)))?;
+    let mut converted = BytesMut::new();
+    Encoding::MessagePack.encode(&value, &mut converted)?;
+    Ok(converted)
+}
+
+/// Converts an encoded [`Tree`] to the MessagePack of the value that it represents.
+fn convert_tree(bytes: &[u8]) -> Result<BytesMut, CodecError> {
+    let mut converted = BytesMut::new();
+    Encoding::MessagePack.encode(&Plain(&Tree::decode(bytes)?), &mut converted)?;
+    Ok(converted)
+}
+
+/// Serializes the value that a tree represents. `Some` becomes a list, so that it counts as data.
+struct Plain<'a>(&'a Tree);
+
+impl Serialize for Plain<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Tree::None | Tree::Unit => serializer.serialize_unit(),
+            Tree::Some(value) => [Plain(value)].serialize(serializer),
+            Tree::Bool(value) => value.serialize(serializer),
+            Tree::U8(value) => value.serialize(serializer),
+            Tree::U64(value) => value.serialize(serializer),
+            Tree::I64(value) => value.serialize(serializer),
+            Tree::F32(value) => value.serialize(serializer),
+            Tree::F64(value) => value.serialize(serializer),
+            Tree::Str(value) => value.serialize(serializer),
+            Tree::Bytes(bytes) | Tree::U8Seq(bytes) => serializer.serialize_bytes(bytes),
+            Tree::Seq(elements) => serializer.collect_seq(elements.iter().map(Plain)),
+            Tree::Map(entries) => {
+                let entries = entries
+                    .iter()
+                    .map(|(key, value)| (Plain(key), Plain(value)));
+                serializer.collect_map(entries)
+            }
+        }
+    }
 }
 
 /// Checks that `kept` has the data of every field in `stored`, under the same name or a new one.

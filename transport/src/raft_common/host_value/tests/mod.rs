@@ -1,5 +1,6 @@
 //! Tests the encodings with many kinds of types.
 
+mod commands;
 mod fallbacks;
 mod followers;
 mod limits;
