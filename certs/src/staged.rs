@@ -1,19 +1,23 @@
 //! Crash-safe file writes, which leave either the old or the new version of each file.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+#[cfg(unix)]
+use std::fs::File;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 #[cfg(unix)]
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
+
+use crate::internal::{create_private_all, ignore_all_in, ignore_in_git, sync_parent};
 
 /// The set of users who may read a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Audience {
-    /// Only the owner may read the file, which is created with mode 0600. Use this for private keys
-    /// and for a CA's record of issued certificates.
+    /// Only the owner may read the file, which is created with mode 0600 and ignored by git. Use
+    /// this for private keys and for a CA's record of issued certificates.
     Owner,
     /// Everyone may read the file, subject to the umask of the process. Use this for certificates,
     /// signing requests and CRLs.
@@ -44,6 +48,8 @@ pub enum Overwrite {
 pub struct StagedFiles {
     overwrite: Overwrite,
     files: Vec<Staged>,
+    /// The directories that were created for the files.
+    new_directories: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -72,6 +78,7 @@ impl StagedFiles {
         Self {
             overwrite,
             files: Vec::new(),
+            new_directories: Vec::new(),
         }
     }
 
@@ -80,7 +87,7 @@ impl StagedFiles {
     ///
     /// A file that replaces another one gets that file's owner, group and mode, so that the process
     /// that reads the file can still do so. A file for [`Audience::Owner`] never gets permissions
-    /// for all users.
+    /// for all users. It is covered by a `.gitignore` if its directory is new or in a git work tree.
     ///
     /// # Errors
     ///
@@ -95,7 +102,16 @@ impl StagedFiles {
             failed(target, source)
         })?;
         let dir = directory_of(target);
-        create_directory(dir).map_err(|source| failed(dir, source))?;
+        if create_private_all(dir).map_err(|source| failed(dir, source))? {
+            self.new_directories.push(dir.to_path_buf());
+        }
+        if audience == Audience::Owner {
+            if self.new_directories.iter().any(|new| new == dir) {
+                ignore_all_in(dir).map_err(|source| failed(dir, source))?;
+            } else {
+                ignore_in_git(target);
+            }
+        }
 
         let mut temporary_name = name.to_owned();
         // The random part prevents concurrent commands from writing to the same file.
@@ -105,8 +121,6 @@ impl StagedFiles {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         // On other platforms, the file inherits the permissions of its directory.
-        #[cfg(not(unix))]
-        let _ = audience;
         #[cfg(unix)]
         if audience == Audience::Owner {
             options.mode(0o600);
@@ -146,7 +160,7 @@ impl StagedFiles {
         }
         for file in &self.files {
             let dir = directory_of(&file.target);
-            sync_directory(dir).map_err(|source| failed(dir, source))?;
+            sync_parent(&file.target).map_err(|source| failed(dir, source))?;
         }
         self.files.clear();
         Ok(())
@@ -235,36 +249,6 @@ fn inherit_access(file: &File, target: &Path, audience: Audience) -> io::Result<
     let was_exposed = audience == Audience::Owner && was_open_to_all;
     let mask = if was_exposed { 0o700 } else { 0o777 };
     file.set_permissions(fs::Permissions::from_mode(old.mode() & mask))
-}
-
-/// Creates a directory and any missing parents, and syncs each new directory entry to disk. Without
-/// the sync, a crash could lose the directory and all files in it.
-fn create_directory(dir: &Path) -> io::Result<()> {
-    let mut missing = Vec::new();
-    for path in dir.ancestors() {
-        if path.as_os_str().is_empty() || path.exists() {
-            break;
-        }
-        missing.push(path);
-    }
-    let mut builder = DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    builder.mode(0o700);
-    builder.create(dir)?;
-    for made in missing {
-        sync_directory(directory_of(made))?;
-    }
-    Ok(())
-}
-
-/// Syncs a directory so that new file names in it are durable. This does nothing on non-Unix
-/// platforms, which cannot open a directory as a file.
-fn sync_directory(dir: &Path) -> io::Result<()> {
-    if cfg!(unix) {
-        File::open(dir)?.sync_all()?;
-    }
-    Ok(())
 }
 
 /// Returns the directory that contains `path`, which is `.` for a bare file name.

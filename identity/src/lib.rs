@@ -61,6 +61,7 @@ mod log_limit;
 mod node_id;
 mod peer;
 mod pem_reader;
+mod private_files;
 mod refusal;
 mod serial;
 mod store;
@@ -89,7 +90,7 @@ pub use tls::{
 };
 pub use trust::{AuthorityFault, InvalidTrust, Trust, TrustLimits};
 
-/// Helpers shared with `quicraft-certs`. They are not part of the public API.
+/// Helpers shared with Quicraft's other crates. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::clock::{after, approximately, from_timestamp};
@@ -98,5 +99,8 @@ pub mod internal {
     pub use crate::der::{InvalidDer, parse_der, validity};
     pub use crate::log_limit::LogLimit;
     pub use crate::pem_reader::is_encrypted;
+    pub use crate::private_files::{
+        create_private, create_private_all, ignore_all_in, ignore_in_git, sync_parent,
+    };
     pub use crate::refusal::malformed;
 }

@@ -17,6 +17,7 @@ const DATABASE: &str = "kv.redb";
 const SNAPSHOTS: &str = "snapshots";
 const LOGS: &str = "logs";
 const MOVE_LOGS: &str = "move-logs";
+const GITIGNORE: &str = ".gitignore";
 /// The directory that ext4 and other file systems create in the root of a new volume.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -184,6 +185,7 @@ impl DataFolder {
         let stamp = match check(path, &wanted)? {
             Some(found) => found,
             None => {
+                make_private(path)?;
                 write_stamp(path, &wanted)?;
                 wanted
             }
@@ -323,8 +325,8 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
 /// Checks that a directory without an `identity.toml` is empty, and so is safe to use as a new data
 /// directory.
 ///
-/// Three entries are allowed: `lost+found`, the lock file and the temporary file for
-/// `identity.toml`. A crash during the first start can leave the two files behind.
+/// Four entries are allowed: `lost+found`, the lock file, `.gitignore` and the temporary file for
+/// `identity.toml`. A crash during the first start can leave the three files behind.
 fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -333,13 +335,31 @@ fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     };
     for entry in entries {
         let name = entry.map_err(failed("read", folder))?.file_name();
-        if name != LOST_AND_FOUND && name != LOCK && name != temporary_stamp().as_str() {
+        let allowed = [LOST_AND_FOUND, LOCK, GITIGNORE, &temporary_stamp()];
+        if !allowed.iter().any(|allowed| name == *allowed) {
             return Err(FolderError::Unstamped {
                 path: folder.to_owned(),
             });
         }
     }
     Ok(())
+}
+
+/// Keeps the contents of a new data directory from other users, and out of git.
+fn make_private(folder: &Path) -> Result<(), FolderError> {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::PermissionsExt as _;
+        // The root of a volume may belong to another user, and the node must still start on it.
+        if let Err(error) = fs::set_permissions(folder, fs::Permissions::from_mode(0o700)) {
+            tracing::warn!(
+                target: "quicraft::kv", path = %folder.display(), %error,
+                "cannot make the directory private, so other users may be able to read its data"
+            );
+        }
+    }
+    let gitignore = folder.join(GITIGNORE);
+    fs::write(&gitignore, "*\n").map_err(failed("write", &gitignore))
 }
 
 fn take_lock(folder: &Path) -> Result<File, FolderError> {

@@ -1,9 +1,9 @@
 //! The layout of a node's data directory.
 
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use quicraft_identity::NodeIdentity;
+use quicraft_identity::internal::{create_private_all, ignore_all_in, ignore_in_git};
 use quicraft_storage::log_store::LogStoreOptions;
 use quicraft_storage::restart::{LostFile, RestartCheck, check_access};
 use quicraft_storage::{DiskWatch, Storage};
@@ -37,8 +37,13 @@ impl DataDirectory {
     /// Opens the logs and snapshots, unless they belong to another node. This function blocks.
     pub(super) fn open(&self, identity: &NodeIdentity) -> Result<Storage, Error> {
         let raft = self.0.join("raft");
-        let mut new_directories = vec![self.0.clone(), raft.clone(), self.states()];
-        new_directories.retain(|directory| !directory.exists());
+        if create_private_all(&self.0).map_err(Error::io("create", &self.0))? {
+            ignore_all_in(&self.0).map_err(Error::io("write to", &self.0))?;
+        }
+        // A directory that already existed may also hold the user's own files.
+        for directory in [&self.incarnation(), &raft, &self.states()] {
+            ignore_in_git(directory);
+        }
 
         let incarnation = StoppedIncarnation::open(&self.incarnation())?;
         let own_uri = identity.uri();
@@ -60,10 +65,8 @@ impl DataDirectory {
         options.must_exist = has_joined;
         let storage = Storage::open(raft, options)?;
 
-        // An existing directory keeps the permissions that the operator has chosen.
-        for directory in new_directories {
-            make_private(&directory).map_err(Error::io("create", &directory))?;
-        }
+        let states = self.states();
+        create_private_all(&states).map_err(Error::io("create", &states))?;
         Ok(storage)
     }
 
@@ -100,21 +103,4 @@ fn check_incarnation(transport: &TransportHandle, directory: &Path) -> Result<()
         )),
         Err(_) => Ok(()),
     }
-}
-
-/// Creates `directory` if necessary, and lets only its owner use it.
-fn make_private(directory: &Path) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt as _;
-        // Some file systems have no permissions, and the node must still start on them.
-        if let Err(error) = fs::set_permissions(directory, fs::Permissions::from_mode(0o700)) {
-            tracing::warn!(
-                target: "quicraft::node", path = %directory.display(), %error,
-                "cannot make the directory private, so other users may be able to read its data"
-            );
-        }
-    }
-    Ok(())
 }

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quicraft_identity::internal::create_private;
 use quicraft_transport::descriptors::with_reserve;
 
 #[derive(Clone, Debug)]
@@ -45,7 +46,7 @@ impl Files {
     /// Creates the parent if necessary. The data directory above it is never created, because that
     /// would put an empty directory in the place of one that has been renamed.
     fn create_parent(&self) -> io::Result<()> {
-        match fs::create_dir(self.parent()) {
+        match create_private(self.parent()) {
             Err(_) if self.parent().is_dir() => Ok(()),
             created => created,
         }

@@ -1,6 +1,8 @@
 //! Starts nodes from certificate files, and checks the messages for common mistakes.
 
 use std::net::UdpSocket;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use quicraft::{CredentialFiles, ErrorKind, Node, NodeBuilder};
@@ -157,13 +159,48 @@ async fn changed_number_of_shards_is_refused() {
     cluster.shutdown().await.unwrap();
 }
 
+/// Runs git in `directory`, and returns its output.
+fn git(directory: &Path, words: &str) -> String {
+    let mut git = Command::new("git");
+    git.args(words.split(' ')).current_dir(directory);
+    git.env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap());
+    let output = git.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn git_ignores_the_data_and_the_backups() {
+    for has_own_files in [false, true] {
+        let site = Site::new();
+        let root = site.0.path();
+        git(root, "init --quiet");
+        if has_own_files {
+            std::fs::create_dir(root.join("data")).unwrap();
+            std::fs::write(root.join("data/notes.txt"), "").unwrap();
+        }
+        let node = site.node(1).start().await.unwrap();
+        increment(&node, "a").await;
+        node.backup(root.join("monday.backup")).await.unwrap();
+        node.shutdown().await.unwrap();
+
+        let seen = git(root, "ls-files --others --exclude-standard data *.backup");
+        if has_own_files {
+            assert_eq!(seen, "data/.gitignore\ndata/notes.txt\n");
+        } else {
+            assert_eq!(seen, "");
+        }
+    }
+}
+
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_with_the_data_are_private() {
     use std::os::unix::fs::PermissionsExt as _;
 
     let cluster = cluster(1).await;
-    for name in ["raft", "state"] {
+    for name in ["incarnation", "raft", "raft/log", "state"] {
         let metadata = cluster.directory(1).join(name).metadata().unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o700, "{name}");
     }

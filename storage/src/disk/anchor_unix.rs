@@ -127,7 +127,7 @@ impl Anchored {
 
     /// Creates the directory `inner` durably, unless it exists.
     fn create_subdirectory(&self) -> io::Result<()> {
-        match fs::mkdirat(&self.base, &self.inner, Mode::from_raw_mode(0o777)) {
+        match fs::mkdirat(&self.base, &self.inner, Mode::from_raw_mode(0o700)) {
             Ok(()) | Err(Errno::EXIST) => self.base.sync_all(),
             Err(error) => Err(error.into()),
         }

@@ -5,25 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quicraft_transport::certs::internal::{create_private_all, ignore_in_git};
 use quicraft_transport::descriptors::with_reserve;
 
 use super::{Disk, DiskFile, at};
 
-/// Creates a directory and any missing parents durably.
+/// Creates a private directory and any missing parents durably, and keeps it out of git.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path
-        .ancestors()
-        .take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.is_dir())
-        .collect();
-    fs::create_dir_all(path)?;
-
-    for created in missing {
-        let parent = match created.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        parent.to_owned().sync()?;
-    }
+    create_private_all(path)?;
+    ignore_in_git(path);
     Ok(())
 }
 

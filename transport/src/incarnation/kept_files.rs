@@ -9,6 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use quicraft_identity::internal::{create_private, sync_parent};
+
 use super::error::{IncarnationError, io_error};
 use super::file::{read, replace, replace_privately};
 use crate::descriptors::with_reserve;
@@ -109,13 +111,14 @@ impl KeptFiles {
         Ok(())
     }
 
-    /// Creates the directory if necessary. Its parent is never created, because that would put an empty
+    /// Creates the directory durably. Its parent is never created, because that would put an empty
     /// directory in the place of one that has been renamed.
     fn create_directory(&self) -> io::Result<()> {
-        match fs::create_dir(&self.directory) {
-            Err(_) if self.directory.is_dir() => Ok(()),
-            created => created,
+        match create_private(&self.directory) {
+            Err(_) if self.directory.is_dir() => {}
+            created => created?,
         }
+        with_reserve(|| sync_parent(&self.directory))
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quicraft_identity::NodeId;
+use quicraft_identity::internal::{create_private_all, ignore_in_git};
 
 pub use self::error::IncarnationError;
 use self::error::io_error;
@@ -202,7 +203,9 @@ impl StoppedIncarnation {
     /// Returns [`IncarnationError::Locked`] if the node is running, and `Io` or `Malformed` if the
     /// directory cannot be read.
     pub fn open(directory: &Path) -> Result<Self, IncarnationError> {
-        fs::create_dir_all(directory).map_err(io_error("create", directory))?;
+        if create_private_all(directory).map_err(io_error("create", directory))? {
+            ignore_in_git(directory);
+        }
         let lock = FolderLock::take(directory, INCARNATION)
             .map_err(io_error("lock", directory))?
             .ok_or_else(|| IncarnationError::Locked(directory.to_path_buf()))?;

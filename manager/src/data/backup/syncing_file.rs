@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
+use quicraft_identity::internal::{ignore_in_git, sync_parent};
 use quicraft_storage::limits::SNAPSHOT_SYNC_BYTES;
 use quicraft_transport::task::{Blocking, spawn_blocking};
-use tokio::fs::{self, File};
+use tokio::fs::File;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 /// A file for a backup, which is synced after every 16 MiB. One sync of gigabytes at the end would
@@ -38,7 +39,8 @@ impl SyncingFile {
         })
     }
 
-    /// Syncs the complete file, renames it from `partial` to `path`, and syncs the directory.
+    /// Syncs the complete file, renames it from `partial` to `path`, and syncs the directory if its
+    /// file system can. In a git work tree, the file is added to the directory's `.gitignore`.
     ///
     /// # Errors
     ///
@@ -55,17 +57,9 @@ impl SyncingFile {
         Box::pin(async move {
             self.flush().await?;
             self.file.sync_all().await?;
-            fs::rename(partial, path).await?;
-            // A directory can be synced only on systems that can open it as a file.
-            if cfg!(unix) {
-                let parent = match path.parent() {
-                    Some(parent) if !parent.as_os_str().is_empty() => parent,
-                    _ => Path::new("."),
-                };
-                let directory = File::open(parent).await?;
-                directory.sync_all().await?;
-            }
-            Ok(())
+            let partial = partial.to_owned();
+            let path = path.to_owned();
+            spawn_blocking(move || publish(&partial, &path)).await?
         })
     }
 
@@ -84,6 +78,19 @@ impl SyncingFile {
         self.sync = None;
         Poll::Ready(synced?)
     }
+}
+
+/// Gives a complete file its final name. This function blocks.
+fn publish(partial: &Path, path: &Path) -> io::Result<()> {
+    ignore_in_git(path);
+    std::fs::rename(partial, path)?;
+    sync_parent(path).map_err(|error| {
+        let reason = format!(
+            "the file is complete, but a crash may lose it, because its directory cannot be synced: \
+             {error}"
+        );
+        io::Error::new(error.kind(), reason)
+    })
 }
 
 impl AsyncWrite for SyncingFile {
