@@ -147,6 +147,7 @@ pub(crate) fn credential_part(label: &str) -> Option<CredentialPart> {
         CredentialPart::Certificate,
         CredentialPart::Authority,
         CredentialPart::Crl,
+        CredentialPart::Intermediate,
     ];
     parts.into_iter().find(|part| part.label() == label)
 }

@@ -15,10 +15,10 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::crypto::provider;
-use crate::der::parse_der;
+use crate::der::{Period, parse_der};
 use crate::refusal::{Usage, excerpt, malformed};
 use crate::trust::{Trust, TrustLimits};
-use crate::{CertificateRefusal, NodeIdentity};
+use crate::{CertificateRefusal, NodeIdentity, PeerCertificate};
 
 /// The maximum number of certificates that a peer may present.
 ///
@@ -234,28 +234,8 @@ fn check_path(
         }
         Ok(())
     };
-    let lists: Vec<&CertRevocationList<'_>> = trust.lists.iter().map(|list| &list.list).collect();
-    // The builder fails if there are no CRLs, in which case revocation is not checked.
-    let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
-        options
-            .with_depth(RevocationCheckDepth::Chain)
-            .with_status_policy(UnknownStatusPolicy::Deny)
-            // webpki has no grace period, so `verify_path` above checks the age of the CRLs
-            // instead.
-            .with_expiration_policy(ExpirationPolicy::Ignore)
-            .build()
-    });
-    let verified = certificate.verify_for_usage(
-        algorithms(),
-        &trust.anchors,
-        intermediates,
-        now,
-        NodeUsages,
-        revocation,
-        Some(&verify_path),
-    );
-    match verified {
-        Ok(_) => Ok(()),
+    match search_paths(certificate, intermediates, trust, now, &verify_path) {
+        Ok(()) => Ok(()),
         Err(Error::MaximumPathDepthExceeded) => {
             Err(CertificateRefusal::TooManyIntermediates { limit })
         }
@@ -271,6 +251,88 @@ fn check_path(
         }),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Passes each valid path from the certificate to a trusted CA to `verify_path`, until that function
+/// accepts one.
+fn search_paths(
+    certificate: &EndEntityCert<'_>,
+    intermediates: &[CertificateDer<'_>],
+    trust: &Trust,
+    now: UnixTime,
+    verify_path: &dyn Fn(&VerifiedPath<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let lists: Vec<&CertRevocationList<'_>> = trust.lists.iter().map(|list| &list.list).collect();
+    // The builder fails if there are no CRLs, in which case revocation is not checked.
+    let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
+        options
+            .with_depth(RevocationCheckDepth::Chain)
+            .with_status_policy(UnknownStatusPolicy::Deny)
+            // webpki has no grace period, so `check_path` checks the age of the CRLs instead.
+            .with_expiration_policy(ExpirationPolicy::Ignore)
+            .build()
+    });
+    certificate.verify_for_usage(
+        algorithms(),
+        &trust.anchors,
+        intermediates,
+        now,
+        NodeUsages,
+        revocation,
+        Some(verify_path),
+    )?;
+    Ok(())
+}
+
+/// The validity periods of the CAs that a node's certificate depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Issuers {
+    /// The intermediate CA that expires first, unless it outlasts the node's certificate.
+    pub(crate) limiting: Option<Period>,
+    /// The trusted CA, or `None` if the certificate has no valid path.
+    pub(crate) trusted: Option<Period>,
+}
+
+impl Issuers {
+    /// Returns a key by which the longest-lasting path is the greatest.
+    fn lifespan(self) -> (Option<UnixTime>, Option<UnixTime>) {
+        let trusted = self.trusted.map(|period| period.not_after);
+        match self.limiting {
+            Some(intermediate) => (trusted.min(Some(intermediate.not_after)), trusted),
+            None => (trusted, trusted),
+        }
+    }
+}
+
+/// Returns the CAs of the path that stays valid longest. A certificate has several paths if a CA
+/// was renewed or cross-signed, and a peer accepts any of them.
+pub(crate) fn issuers_of(certificate: &PeerCertificate, trust: &Trust, now: UnixTime) -> Issuers {
+    let best = Cell::new(Issuers::default());
+    let consider = |path: &VerifiedPath<'_>| {
+        trust.check_dates_of(path.anchor(), now)?;
+        if path.intermediate_certificates().count() > trust.limits().max_intermediates {
+            return Err(Error::MaximumPathDepthExceeded);
+        }
+        let issuers = Issuers {
+            limiting: path
+                .intermediate_certificates()
+                .filter_map(|intermediate| Some(Period::of(&parse_der(&intermediate.der()).ok()?)))
+                .filter(|period| period.not_after <= certificate.period().not_after)
+                .min_by_key(|period| period.not_after),
+            trusted: trust.period_of(path.anchor()),
+        };
+        if issuers.lifespan() > best.get().lifespan() {
+            best.set(issuers);
+        }
+        // Reject the path, so that the search continues.
+        Err(Error::UnknownIssuer)
+    };
+    if let Some((own, intermediates)) = certificate.chain().split_first()
+        && let Ok(own) = EndEntityCert::try_from(own)
+    {
+        let _always_rejected = search_paths(&own, intermediates, trust, now, &consider);
+    }
+    best.get()
 }
 
 /// The minimum RSA key size in bits. This is the smallest size that the crypto provider verifies,

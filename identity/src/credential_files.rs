@@ -34,7 +34,7 @@ pub struct CredentialFiles {
     /// The certificate's unencrypted private key, in PKCS#8, SEC1 or PKCS#1 format.
     pub key: PathBuf,
     /// The CRL file, which must contain a CRL for every CA in every chain. Defaults to `None`,
-    /// which disables revocation checks unless [`watch_for_crl`](Self::watch_for_crl) finds a file.
+    /// which selects `crl.pem` next to the CA bundle as soon as that file exists.
     pub crl: Option<PathBuf>,
     /// Whether to accept a key file that other users on this machine can read or modify. Defaults
     /// to `false`.
@@ -44,14 +44,11 @@ pub struct CredentialFiles {
     ///
     /// This has no effect on platforms without Unix permissions.
     pub allow_insecure_key_permissions: bool,
-    /// Whether to use the file `crl.pem` next to the CA bundle as soon as that file exists. This
-    /// only applies if `crl` is `None`. Defaults to `false`.
-    pub watches_for_crl: bool,
 }
 
 impl CredentialFiles {
-    /// Creates a set of paths from the three required files. No CRL is used, and the key file must
-    /// be accessible only to its owner.
+    /// Creates a set of paths from the three required files. The key file must be accessible only
+    /// to its owner. The file `crl.pem` next to `ca` is used as soon as it exists.
     pub fn new(ca: impl Into<PathBuf>, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         Self {
             ca: ca.into(),
@@ -59,14 +56,13 @@ impl CredentialFiles {
             key: key.into(),
             crl: None,
             allow_insecure_key_permissions: false,
-            watches_for_crl: false,
         }
     }
 
     /// Finds the files in a directory that `quicraft-certs` or cert-manager has written.
     ///
     /// The directory must contain `ca.crt`, and either `node-N.crt` and `node-N.key` or `tls.crt`
-    /// and `tls.key`. Its `crl.pem` is used [as soon as it exists](Self::watch_for_crl).
+    /// and `tls.key`. Its `crl.pem` is used as soon as it exists.
     ///
     /// # Errors
     ///
@@ -86,23 +82,14 @@ impl CredentialFiles {
         };
         let cert = path.join(cert);
         let key = cert.with_extension("key");
-        Ok(Self::new(path.join("ca.crt"), cert, key).watch_for_crl())
-    }
-
-    /// Uses the file `crl.pem` next to the CA bundle if it exists, even if it is created after the
-    /// node has started. A path that is set with [`with_crl`](Self::with_crl) takes precedence.
-    #[must_use]
-    pub const fn watch_for_crl(mut self) -> Self {
-        self.watches_for_crl = true;
-        self
+        Ok(Self::new(path.join("ca.crt"), cert, key))
     }
 
     /// Returns the path at which the CRL file is expected, whether or not the file exists.
-    pub fn crl_path(&self) -> Option<PathBuf> {
+    pub fn crl_path(&self) -> PathBuf {
         match &self.crl {
-            Some(path) => Some(path.clone()),
-            None if self.watches_for_crl => Some(self.ca.with_file_name(CRL_FILE)),
-            None => None,
+            Some(path) => path.clone(),
+            None => self.ca.with_file_name(CRL_FILE),
         }
     }
 
@@ -111,7 +98,7 @@ impl CredentialFiles {
     pub(crate) fn resolved(&self) -> Self {
         let mut resolved = self.clone();
         if resolved.crl.is_none() {
-            resolved.crl = self.crl_path().filter(|path| !is_absent(path));
+            resolved.crl = Some(self.crl_path()).filter(|path| !is_absent(path));
         }
         resolved
     }
@@ -130,15 +117,12 @@ impl CredentialFiles {
     /// metadata of a file becomes unreadable or readable again. On Unix, a change is detected even
     /// if the new file has the same size and modification time.
     pub fn stamp(&self) -> FileStamp {
-        let mut files = vec![
+        FileStamp(vec![
             FileState::read(&self.ca),
             FileState::read(&self.cert),
             FileState::read(&self.key),
-        ];
-        if let Some(crl) = self.crl_path() {
-            files.push(FileState::read(&crl));
-        }
-        FileStamp(files)
+            FileState::read(&self.crl_path()),
+        ])
     }
 
     /// Sets whether to accept a key file that other users can read or modify.

@@ -9,7 +9,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use zeroize::{Zeroize, Zeroizing};
 
-use crate::check::{PeerRole, check};
+use crate::check::{Issuers, PeerRole, check, issuers_of};
 use crate::credential_files::{
     Access, CredentialFiles, MAX_KEY_BYTES, read_certificates, read_file, read_public,
 };
@@ -26,7 +26,7 @@ use crate::{
 #[non_exhaustive]
 pub struct CredentialSettings {
     /// The limits that apply to the certificate chains of this node and its peers. By default, a
-    /// chain may have one intermediate, and a CRL may be up to 24 hours overdue.
+    /// chain may have six intermediates, and a CRL may be up to 24 hours overdue.
     pub limits: TrustLimits,
     /// The cluster that the certificate must belong to. By default, any cluster is accepted.
     pub expected_cluster: Option<ClusterName>,
@@ -85,6 +85,7 @@ impl fmt::Debug for CredentialPem<'_> {
 /// The `Debug` output omits the key.
 pub struct Credentials {
     certificate: PeerCertificate,
+    pub(crate) issuers: Issuers,
     pub(crate) key: Arc<CertifiedKey>,
     trust: Arc<Trust>,
     pub(crate) clock: WallClock,
@@ -149,9 +150,7 @@ impl Credentials {
         settings: &CredentialSettings,
     ) -> Result<Self, CredentialError> {
         let next = Self::load(files, settings)?;
-        let Some(file) = files.crl_path().as_deref().map(name) else {
-            return Ok(next);
-        };
+        let file = name(&files.crl_path());
 
         let current_crls = &self.trust.lists;
         let next_crls = &next.trust.lists;
@@ -220,14 +219,16 @@ impl Credentials {
         let cluster = certificate.identity().cluster().clone();
         let trust = Trust::from_pem(cluster, pem.ca, pem.crl, settings.limits)
             .map_err(|problem| untrusted(files, problem))?;
+        let now = settings.clock.now();
         let credentials = Self {
+            issuers: issuers_of(&certificate, &trust, now),
             certificate,
             key: Arc::new(key),
             trust: Arc::new(trust),
             clock: settings.clock.clone(),
             origin: file,
         };
-        credentials.verify(settings.clock.now())?;
+        credentials.verify(now)?;
         Ok(credentials)
     }
 
@@ -270,21 +271,25 @@ impl Credentials {
         &self.trust
     }
 
-    /// Returns the last second in which the certificate is valid, as a Unix timestamp.
+    /// Returns the last second in which the certificate and its intermediate CAs are valid, as a
+    /// Unix timestamp. [`Credentials::expiries`] also covers the trusted CA and the CRLs.
     pub const fn not_after(&self) -> u64 {
-        self.certificate.not_after()
+        match self.issuers.limiting {
+            Some(intermediate) => intermediate.not_after.as_secs(),
+            None => self.certificate.not_after(),
+        }
     }
 
     /// Returns the time at which the certificate should be renewed, as a Unix timestamp.
     ///
     /// Renewal is due after two thirds of the validity period, which leaves time to fix a failed
-    /// renewal.
-    pub const fn renewal_due(&self) -> u64 {
-        let life = self
-            .certificate
-            .not_after()
-            .saturating_sub(self.certificate.not_before());
-        self.certificate.not_before().saturating_add(life / 3 * 2)
+    /// renewal. The same applies to an intermediate CA that does not outlast the certificate.
+    pub fn renewal_due(&self) -> u64 {
+        let own = self.certificate.period().renewal_due();
+        match self.issuers.limiting {
+            Some(intermediate) => own.min(intermediate.renewal_due()),
+            None => own,
+        }
     }
 }
 

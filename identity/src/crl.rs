@@ -37,17 +37,26 @@ pub(crate) enum InvalidCrl {
     Der(#[from] InvalidDer),
     #[error("it has no nextUpdate")]
     NoNextUpdate,
+    #[error(
+        "it has version 1 or no extensions, but version 2 with a CRL number is needed; for \
+         `openssl ca`, set crlnumber in the configuration, and generate the CRL again"
+    )]
+    NoExtensions,
 }
 
 impl RevocationList {
     /// Parses a DER-encoded CRL.
     pub(crate) fn parse(der: &CertificateRevocationListDer<'_>) -> Result<Self, InvalidCrl> {
+        // Check these fields first, because webpki reports their absence as an encoding error.
+        let fields: CertificateRevocationList<'_> = parse_der(der)?;
+        let next_update = fields.next_update().ok_or(InvalidCrl::NoNextUpdate)?;
+        if fields.extensions().is_empty() {
+            return Err(InvalidCrl::NoExtensions);
+        }
+
         let list = OwnedCertRevocationList::from_der(der).map_err(InvalidCrl::Webpki)?;
         let list = CertRevocationList::from(list);
-
-        let fields: CertificateRevocationList<'_> = parse_der(der)?;
         let this_update = from_timestamp(fields.last_update().timestamp());
-        let next_update = fields.next_update().ok_or(InvalidCrl::NoNextUpdate)?;
         let revoked: BTreeSet<Serial> = fields
             .iter_revoked_certificates()
             .map(|entry| Serial::from_der(entry.raw_serial()))

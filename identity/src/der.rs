@@ -58,6 +58,13 @@ impl Period {
             not_after,
         }
     }
+
+    /// Returns the Unix timestamp at which two thirds of the period have passed.
+    pub(crate) const fn renewal_due(self) -> u64 {
+        let first = self.not_before.as_secs();
+        let life = self.not_after.as_secs().saturating_sub(first);
+        first.saturating_add(life / 3 * 2)
+    }
 }
 
 /// Returns the first and last second in which the certificate is valid.

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use webpki::EndEntityCert;
-
 use crate::Credentials;
-use crate::der::Period;
 
 /// The maximum length of the warning period before an expiry: 90 days.
 pub const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
@@ -20,15 +17,18 @@ pub enum CredentialPart {
     Authority,
     /// The CRL whose next update is due first.
     Crl,
+    /// An intermediate CA that does not outlast the node's certificate.
+    Intermediate,
 }
 
 impl CredentialPart {
-    /// Returns a short, stable name: `certificate`, `ca` or `crl`.
+    /// Returns a short, stable name: `certificate`, `ca`, `crl` or `intermediate`.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Certificate => "certificate",
             Self::Authority => "ca",
             Self::Crl => "crl",
+            Self::Intermediate => "intermediate",
         }
     }
 }
@@ -62,23 +62,27 @@ impl Expiry {
 }
 
 impl Credentials {
-    /// Returns the expiry of the certificate, of its CA, and of the CRLs if there are any.
+    /// Returns the expiry of the certificate, of the CAs through which a peer would verify it, and
+    /// of the CRLs if there are any.
+    ///
+    /// An intermediate CA that outlasts the certificate is left out, because the renewed
+    /// certificate comes with its own intermediates.
     pub fn expiries(&self) -> Vec<Expiry> {
-        let certificate = self.certificate();
-        let mut expiries = vec![Expiry::new(
-            CredentialPart::Certificate,
-            certificate.not_before(),
-            certificate.not_after(),
-            Duration::ZERO,
-        )];
-
-        if let Some(period) = self.authority_period() {
-            expiries.push(Expiry::new(
-                CredentialPart::Authority,
-                period.not_before.as_secs(),
-                period.not_after.as_secs(),
-                Duration::ZERO,
-            ));
+        let periods = [
+            (
+                CredentialPart::Certificate,
+                Some(self.certificate().period()),
+            ),
+            (CredentialPart::Intermediate, self.issuers.limiting),
+            (CredentialPart::Authority, self.issuers.trusted),
+        ];
+        let mut expiries = Vec::new();
+        for (part, period) in periods {
+            if let Some(period) = period {
+                let first = period.not_before.as_secs();
+                let last = period.not_after.as_secs();
+                expiries.push(Expiry::new(part, first, last, Duration::ZERO));
+            }
         }
 
         let trust = self.trust();
@@ -91,12 +95,6 @@ impl Credentials {
             ));
         }
         expiries
-    }
-
-    /// Returns the validity period of the trusted CA that issued the last certificate of the chain.
-    fn authority_period(&self) -> Option<Period> {
-        let last = EndEntityCert::try_from(self.chain().last()?).ok()?;
-        self.trust().period_of(last.issuer())
     }
 }
 

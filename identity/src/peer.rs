@@ -8,7 +8,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 use x509_parser::prelude::X509Certificate;
 
-use crate::check::{PeerRole, read_identity, recheck};
+use crate::check::{PeerRole, issuers_of, read_identity, recheck};
 use crate::crypto::sha256;
 use crate::der::{Period, parse_der, validity};
 use crate::refusal::{excerpt, malformed};
@@ -98,6 +98,27 @@ impl PeerCertificate {
     /// This is never later than [`PeerCertificate::not_after`]. The trusted CA may expire earlier.
     pub const fn valid_until(&self) -> u64 {
         self.valid_until.as_secs()
+    }
+
+    /// Returns the last second in which the certificate and the intermediate CAs that connect it to
+    /// `trust` are valid, as a Unix timestamp. Unlike [`PeerCertificate::valid_until`], this ignores
+    /// presented certificates that no path needs. This method is for Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn verified_until(&self, trust: &Trust, now: UnixTime) -> u64 {
+        // Verify signatures only if an intermediate can make a difference.
+        if self.valid_until < self.not_after
+            && let Some(intermediate) = issuers_of(self, trust, now).limiting
+        {
+            return intermediate.not_after.as_secs();
+        }
+        self.not_after()
+    }
+
+    pub(crate) const fn period(&self) -> Period {
+        Period {
+            not_before: self.not_before,
+            not_after: self.not_after,
+        }
     }
 
     /// Returns the SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`). A roster entry can

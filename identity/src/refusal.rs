@@ -138,6 +138,12 @@ pub enum CertificateRefusal {
     /// A key or signature algorithm is too weak or is not supported.
     #[error("the chain uses a weak or unknown key or signature algorithm")]
     WeakOrUnknownKey,
+    /// A CA has signed a certificate or a CRL with a well-known algorithm that is not supported.
+    #[error("a certificate or CRL of the chain is signed with {algorithm}, which is not supported")]
+    UnsupportedSignature {
+        /// The name of the signature algorithm.
+        algorithm: &'static str,
+    },
     /// webpki refused the certificate chain for another reason, for example because the chain is
     /// too expensive to verify.
     #[error("the certificate is refused: {detail}")]
@@ -186,7 +192,9 @@ impl CertificateRefusal {
             }
             Self::MissingUsage { .. } => CertificateError::InvalidPurpose,
             Self::BadEncoding { .. } | Self::NoCertificate => CertificateError::BadEncoding,
-            Self::BadSignature | Self::WeakOrUnknownKey => CertificateError::BadSignature,
+            Self::BadSignature | Self::WeakOrUnknownKey | Self::UnsupportedSignature { .. } => {
+                CertificateError::BadSignature
+            }
             Self::WrongCluster { .. }
             | Self::NoUri
             | Self::ManyUris { .. }
@@ -221,7 +229,7 @@ impl CertificateRefusal {
             Self::ConstraintViolated { .. } => "constraint_violated",
             Self::BadSignature => "bad_signature",
             Self::BadEncoding { .. } => "bad_encoding",
-            Self::WeakOrUnknownKey => "weak_or_unknown_key",
+            Self::WeakOrUnknownKey | Self::UnsupportedSignature { .. } => "weak_or_unknown_key",
             Self::Other { .. } => "other",
         }
     }
@@ -250,11 +258,17 @@ impl CertificateRefusal {
                 "issue it with both extended key usages, serverAuth and clientAuth"
             }
             Self::TooManyIntermediates { .. } => "shorten the chain or raise max_intermediates",
-            Self::LeafIsAuthority => "use a node certificate here, not a CA certificate",
+            Self::LeafIsAuthority => {
+                "put the node's certificate first in this file, and its CAs after it"
+            }
             Self::ConstraintViolated { .. } => "issue it within the constraints of its CA",
             Self::BadEncoding { .. } => "issue it again",
             Self::WeakOrUnknownKey => {
-                "use ECDSA P-256 or P-384, Ed25519, or RSA of at least 2048 bits"
+                "give the node and each CA a key of ECDSA P-256 or P-384, Ed25519, or RSA of at \
+                 least 2048 bits"
+            }
+            Self::UnsupportedSignature { .. } => {
+                "have the CA sign with SHA-256 or SHA-384, and with a key of P-256, P-384 or RSA"
             }
             Self::Other { .. } => "issue it again from a CA with a simpler chain",
         }
@@ -307,9 +321,11 @@ impl From<webpki::Error> for CertificateRefusal {
             E::EndEntityUsedAsCa => Self::ConstraintViolated {
                 detail: "an issuer is not a CA",
             },
-            E::UnsupportedSignatureAlgorithmContext(_)
-            | E::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
-            | E::UnsupportedCrlSignatureAlgorithmContext(_)
+            E::UnsupportedSignatureAlgorithmContext(context)
+            | E::UnsupportedCrlSignatureAlgorithmContext(context) => {
+                unsupported_signature(&context.signature_algorithm_id)
+            }
+            E::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
             | E::UnsupportedCrlSignatureAlgorithmForPublicKeyContext(_)
             | E::CertDistrusted => Self::WeakOrUnknownKey,
             error @ (E::BadDer
@@ -332,6 +348,29 @@ impl From<webpki::Error> for CertificateRefusal {
             },
         }
     }
+}
+
+/// Returns the refusal for a signature algorithm. `identifier` begins with the DER-encoded OID.
+fn unsupported_signature(identifier: &[u8]) -> CertificateRefusal {
+    let algorithm = match identifier {
+        // The OIDs below 1.2.840.10045.4 (RFC 3279 and RFC 5758).
+        [6, _, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, rest @ ..] => match rest {
+            [1, ..] => "ECDSA and SHA-1",
+            [3, 1, ..] => "ECDSA and SHA-224",
+            [3, 4, ..] => "ECDSA and SHA-512",
+            _ => return CertificateRefusal::WeakOrUnknownKey,
+        },
+        // The OIDs below 1.2.840.113549.1.1 (RFC 8017).
+        [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, last, ..] => match last {
+            4 => "RSA and MD5",
+            5 => "RSA and SHA-1",
+            10 => "RSA-PSS and either a weak hash or a salt of another length than the hash",
+            14 => "RSA and SHA-224",
+            _ => return CertificateRefusal::WeakOrUnknownKey,
+        },
+        _ => return CertificateRefusal::WeakOrUnknownKey,
+    };
+    CertificateRefusal::UnsupportedSignature { algorithm }
 }
 
 /// Quotes, escapes and truncates text to 128 characters, so that untrusted text from a certificate

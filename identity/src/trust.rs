@@ -20,7 +20,7 @@ use crate::refusal::excerpt;
 pub struct TrustLimits {
     /// The maximum number of intermediates between a node's certificate and a trusted CA.
     ///
-    /// Defaults to 1. Values above [`TrustLimits::MAX_INTERMEDIATES`] are refused when credentials
+    /// Defaults to [`TrustLimits::MAX_INTERMEDIATES`]. Greater values are refused when credentials
     /// are loaded.
     ///
     /// A path length constraint in the trusted CA's own certificate has no effect, because webpki
@@ -41,7 +41,7 @@ impl TrustLimits {
 impl Default for TrustLimits {
     fn default() -> Self {
         Self {
-            max_intermediates: 1,
+            max_intermediates: Self::MAX_INTERMEDIATES,
             // A day leaves time to repair the job that fetches the CRL, even if it fails at night.
             crl_grace: Duration::from_secs(24 * 60 * 60),
         }
@@ -187,13 +187,13 @@ impl Trust {
             .count()
     }
 
-    /// Returns the validity period of the trusted CA with the DER-encoded name `subject`. If the CA
-    /// has been renewed, this is the period that ends last.
-    pub(crate) fn period_of(&self, subject: &[u8]) -> Option<Period> {
+    /// Returns the validity period of the trusted CA `anchor`. If the CA has been renewed with the
+    /// same name and key, this is the period that ends last.
+    pub(crate) fn period_of(&self, anchor: &TrustAnchor<'_>) -> Option<Period> {
         self.anchors
             .iter()
             .zip(&self.periods)
-            .filter(|(anchor, _)| *anchor.subject == *subject)
+            .filter(|(known, _)| is_same_authority(known, anchor))
             .map(|(_, &period)| period)
             .max_by_key(|period| period.not_after)
     }
@@ -255,9 +255,7 @@ impl Trust {
 
         let mut verdict = Err(webpki::Error::UnknownIssuer);
         for (known, period) in self.anchors.iter().zip(&self.periods) {
-            if known.subject != anchor.subject
-                || known.subject_public_key_info != anchor.subject_public_key_info
-            {
+            if !is_same_authority(known, anchor) {
                 continue;
             }
             verdict = if now < period.not_before {
@@ -302,6 +300,10 @@ impl fmt::Debug for Trust {
             .field("limits", &self.limits)
             .finish()
     }
+}
+
+fn is_same_authority(one: &TrustAnchor<'_>, other: &TrustAnchor<'_>) -> bool {
+    one.subject == other.subject && one.subject_public_key_info == other.subject_public_key_info
 }
 
 /// Returns only the newest CRL for each combination of CA and distribution point.

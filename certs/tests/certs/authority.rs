@@ -219,7 +219,7 @@ fn write_creates_node_files_without_overwriting() {
         .unwrap()
         .write(&inside);
     assert!(matches!(ninth, Err(WriteError::Exists { file }) if file == files.ca));
-    assert_eq!(fs::read_dir(&inside).unwrap().count(), 5);
+    assert_eq!(fs::read_dir(&inside).unwrap().count(), 6);
 
     // If only the key already exists, the new certificate is not left behind.
     fs::remove_file(&files.cert).unwrap();

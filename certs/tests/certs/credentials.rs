@@ -404,7 +404,7 @@ fn crl_that_appears_later_is_used_and_may_not_disappear() {
 #[test]
 fn only_a_crl_with_a_higher_number_may_drop_a_revocation() {
     let fixture = Fixture::new();
-    let files = fixture.files.clone().watch_for_crl();
+    let files = fixture.files.clone();
     fixture.put("crl.pem", &numbered(&fixture, 5, &[1, 2]));
     let current = Credentials::load(&files, &settings()).unwrap();
     let reload = |number, serials: &[u8]| {
@@ -426,7 +426,7 @@ fn only_a_crl_with_a_higher_number_may_drop_a_revocation() {
 fn number_orders_the_crls_of_one_second() {
     let fixture = Fixture::new();
     let (first, second) = (numbered(&fixture, 1, &[]), numbered(&fixture, 2, &[9]));
-    let files = fixture.files.clone().watch_for_crl();
+    let files = fixture.files.clone();
     for text in [format!("{first}{second}"), format!("{second}{first}")] {
         fixture.put("crl.pem", &text);
         let credentials = Credentials::load(&files, &settings()).unwrap();
@@ -544,7 +544,7 @@ fn max_intermediates_over_the_limit_is_refused() {
             ..
         }
     ));
-    assert_eq!(TrustLimits::default().max_intermediates, 1);
+    assert_eq!(TrustLimits::default().max_intermediates, 6);
 }
 
 #[cfg(unix)]

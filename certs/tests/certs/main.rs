@@ -6,6 +6,7 @@
 )]
 
 mod authority;
+mod chains;
 #[cfg(feature = "command")]
 mod command;
 mod corpus;

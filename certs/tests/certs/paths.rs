@@ -207,7 +207,7 @@ fn presenting_too_many_certificates_is_refused() {
     refused(
         &chain_of(MAX_PRESENTED + 1),
         &root.trust(),
-        &Refusal::TooManyIntermediates { limit: 1 },
+        &Refusal::TooManyIntermediates { limit: 6 },
     );
 }
 

@@ -23,7 +23,7 @@ impl CredentialSource {
     pub(super) fn load(&self) -> Result<(Arc<CredentialStore>, Option<CredentialFiles>), Error> {
         let files = match self {
             Self::Directory(directory) => find(directory)?,
-            Self::Files(files) => files.clone().watch_for_crl(),
+            Self::Files(files) => files.clone(),
             Self::Store(store) => return Ok((Arc::clone(store), None)),
         };
         let credentials = Credentials::load(&files, &CredentialSettings::default())?;
@@ -33,12 +33,11 @@ impl CredentialSource {
 
 /// Logs a warning if a node that is about to accept peers has no CRL in its `files`.
 pub(super) fn warn_of_missing_crl(store: &CredentialStore, files: &CredentialFiles) {
-    let has_crl = store.current().trust().crls() > 0;
-    if !has_crl && let Some(crl) = files.crl_path() {
+    if store.current().trust().crls() == 0 {
         tracing::warn!(
             target: "quicraft::node",
             "{} does not exist, so revoked certificates are accepted until it is created",
-            crl.display()
+            files.crl_path().display()
         );
     }
 }

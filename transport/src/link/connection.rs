@@ -110,6 +110,8 @@ pub(crate) struct HandshakeResult {
     pub(crate) request_bytes_max: usize,
     pub(crate) entry_bytes_max: usize,
     pub(crate) certificate: PeerCertificate,
+    /// The Unix timestamp at which the peer's certificate or one of its intermediate CAs expires.
+    pub(crate) certificate_ends: u64,
     /// The time from the first packet of the handshake until the connection was admitted.
     pub(crate) took: Duration,
     pub(crate) established_in: Duration,

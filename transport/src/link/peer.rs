@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use quicraft_identity::PeerCertificate;
 use tokio::io::AsyncRead;
 use tokio::time::Instant;
 
@@ -392,7 +391,7 @@ impl Peer {
             probes: counters.probes.load(Ordering::Relaxed),
             handshake: handshake.map(|handshake| handshake.took),
             established_in: handshake.map(|handshake| handshake.established_in),
-            certificate_ends: certificate.as_ref().map(PeerCertificate::not_after),
+            certificate_ends: handshake.map(|handshake| handshake.certificate_ends),
             certificate,
             last_problem: history.problem.as_ref().map(|problem| problem.text.clone()),
             last_close: history.close.clone(),

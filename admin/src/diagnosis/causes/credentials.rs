@@ -130,11 +130,14 @@ impl ExpiringPart<'_> {
     /// expiry.
     fn explain(&self, ids: &BTreeSet<u64>, seconds_left: u64) -> Cause {
         const NEW_CA: &str = "move the cluster to a new CA; see docs/runbook/renew.md";
+        const NEW_CHAIN: &str = "renew the intermediate CA, and give each node a certificate with the \
+                                 new chain; see docs/runbook/renew.md";
         const REFRESH: &str =
             "run `quicraft-certs refresh`, and schedule it daily; see docs/runbook/renew.md";
 
         let (name, remedy) = match labels::credential_part(self.label) {
             Some(CredentialPart::Authority) => ("CA", NEW_CA),
+            Some(CredentialPart::Intermediate) => ("intermediate CA", NEW_CHAIN),
             Some(CredentialPart::Crl) => ("revocation list", REFRESH),
             _ => (self.label, REFRESH),
         };

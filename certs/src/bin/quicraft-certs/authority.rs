@@ -9,7 +9,7 @@ use clap::Args;
 use quicraft_certs::{
     Audience, Authority, AuthorityError, CertificateDer, CertificateRefusal, CertificateRequest,
     ClusterName, IssueOptions, NodeCertificate, NodeId, NodeIdentity, PeerCertificate, PeerRole,
-    StagedFiles, Trust, TrustLimits, read_pem,
+    StagedFiles, Trust, TrustLimits, pem_text, read_pem,
 };
 use zeroize::Zeroizing;
 
@@ -19,9 +19,9 @@ use crate::folder::{
     BUNDLE_ALL, CA_FILE, CRL_FILE, commit, expect_free, folder_of, lacks_ca, overwrite,
 };
 use crate::found::{Found, Located};
-use crate::lists::Lists;
+use crate::lists::{Lists, NodeCrl};
 use crate::other_cas::OtherCas;
-use crate::pem::{hex, list_text, untrusted};
+use crate::pem::{certificates, crls, hex, list_text, untrusted};
 use crate::record::{Entry, Record};
 use crate::refusal::in_words;
 use crate::report::Report;
@@ -382,9 +382,20 @@ impl OpenAuthority {
             Key::Requested(request) => self.authority.sign(node, request, &options)?,
             Key::Former(certificate) => self.authority.reissue(certificate, &options)?,
         };
-        self.validate_and_record(&certificate, &folder.join(CRL_FILE))?;
+        let crl_path = folder.join(CRL_FILE);
+        let new_crl = self.crl_for(folder, lacks_ca, report)?;
+        let crl_source = match new_crl {
+            Some(_) => self.folder.join(CRL_FILE),
+            None => crl_path.clone(),
+        };
+        self.validate_and_record(&certificate, &crl_source)?;
 
-        let mut files = StagedFiles::new(overwrite(is_overwriting));
+        let replaces_crl = new_crl.is_some() && crl_path.exists();
+        let mut files = StagedFiles::new(overwrite(is_overwriting || replaces_crl));
+        // Commit the CRL first, so that the node cannot start without it.
+        if let Some(text) = &new_crl {
+            files.add(&crl_path, text, Audience::Everybody)?;
+        }
         if lacks_ca {
             let path = folder.join(CA_FILE);
             files.add(&path, certificate.root_pem(), Audience::Everybody)?;
@@ -402,6 +413,41 @@ impl OpenAuthority {
         describe(&certificate, report);
         commit(files, report)?;
         Ok(certificate)
+    }
+
+    /// Returns the CA's CRL as PEM text, if the node's directory `folder` needs a copy of it. Warns
+    /// if the node would accept a revoked certificate, and a copy cannot prevent that.
+    fn crl_for(
+        &self,
+        folder: &Path,
+        is_new: bool,
+        report: &mut Report,
+    ) -> Result<Option<String>, Failure> {
+        let source = Lists::read(&self.folder.join(CRL_FILE), &self.authority)?;
+        // The validation of the certificate reports an unusable file.
+        let Ok(present) = Lists::read(&folder.join(CRL_FILE), &self.authority) else {
+            return Ok(None);
+        };
+        let is_root = self.authority.certificate_pem() == self.authority.root_pem();
+        let is_only_ca = is_root && (is_new || certificates(&folder.join(CA_FILE))?.len() == 1);
+
+        match present.compare(&source, is_new, is_only_ca) {
+            NodeCrl::Keep => Ok(None),
+            NodeCrl::Copy => {
+                let lists = crls(&source.path)?;
+                let sections = lists.iter().map(|list| pem_text("X509 CRL", list));
+                Ok(Some(sections.collect()))
+            }
+            NodeCrl::Combine => {
+                report.warn(format!(
+                    "{} lacks revocations that {} has, so the node would accept revoked \
+                     certificates; combine the CRLs using {BUNDLE_ALL}",
+                    present.path.display(),
+                    source.path.display()
+                ));
+                Ok(None)
+            }
+        }
     }
 
     /// Returns the expiry date and the additional DNS names for a new certificate. The expiry date
@@ -444,7 +490,7 @@ impl OpenAuthority {
     /// Checks that a node would accept a new certificate, and adds the certificate to the CA's
     /// record. Call this before writing the certificate anywhere.
     ///
-    /// `crl` is the path of the CRL file in the output directory. Revocation is checked only if
+    /// `crl` is the path of the CRL file that the node will use. Revocation is checked only if
     /// that file exists.
     fn validate_and_record(
         &mut self,

@@ -1,9 +1,10 @@
 //! Reads the CRLs in a file that a command may replace, so that replacing the file loses no
 //! revocation.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use quicraft_certs::{Authority, CertificateDer, CrlFacts, is_crl_of};
+use quicraft_certs::{Authority, CertificateDer, CrlFacts, Serial, is_crl_of};
 use rustls_pki_types::pem::PemObject;
 
 use crate::failure::Failure;
@@ -20,7 +21,46 @@ pub(crate) struct Lists {
     exists: bool,
 }
 
+/// What a node's directory needs in order to honour the revocations of a CA.
+pub(crate) enum NodeCrl {
+    /// The directory needs no change.
+    Keep,
+    /// The directory needs a copy of the CA's CRL.
+    Copy,
+    /// The directory lacks a revocation, but a copy would lose other revocations or lock out the
+    /// certificates of another CA.
+    Combine,
+}
+
 impl Lists {
+    /// Compares this file of a node with the CA's file `source`. `is_new` tells whether the node's
+    /// directory is being set up, and `is_only_ca` whether the node depends on no other CA.
+    ///
+    /// A directory that is in use gets a CRL only for a revocation, because its operator may not be
+    /// prepared to renew a CRL.
+    pub(crate) fn compare(&self, source: &Self, is_new: bool, is_only_ca: bool) -> NodeCrl {
+        let known = self.revoked();
+        let wanted = source.revoked();
+        let lacks_revocation = !wanted.is_subset(&known);
+        let lacks_first_crl = is_new && !self.exists && !source.own.is_empty();
+        let can_copy = is_only_ca
+            && known.is_subset(&wanted)
+            && self.foreign.is_empty()
+            && !self.path.is_symlink();
+
+        if can_copy && (lacks_revocation || lacks_first_crl) {
+            NodeCrl::Copy
+        } else if lacks_revocation {
+            NodeCrl::Combine
+        } else {
+            NodeCrl::Keep
+        }
+    }
+
+    fn revoked(&self) -> BTreeSet<&Serial> {
+        self.own.iter().flat_map(|list| &list.revoked).collect()
+    }
+
     /// Reads the file at `path`. A file that does not exist has no CRLs.
     pub(crate) fn read(path: &Path, authority: &Authority) -> Result<Self, Failure> {
         let certificate = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())

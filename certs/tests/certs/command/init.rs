@@ -14,7 +14,10 @@ fn init_creates_three_nodes_without_the_ca_key() {
     for id in 1..=3 {
         let node = format!("node-{id}");
         let (certificate, key) = (format!("{node}.crt"), format!("{node}.key"));
-        assert_eq!(dir.names(&node), ["ca.crt", "crl.pem", &certificate, &key]);
+        assert_eq!(
+            dir.names(&node),
+            [".gitignore", "ca.crt", "crl.pem", &certificate, &key]
+        );
         dir.ok(&format!("doctor {node} --cluster prod.example"));
     }
     #[cfg(unix)]

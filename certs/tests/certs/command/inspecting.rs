@@ -86,7 +86,8 @@ fn verify_checks_the_crl() {
     let (authority, foreign) = (dir.authority(), authority_of(now()));
     dir.ok(&format!("revoke --id 1 {CA}"));
     refused(&dir, verify, "revoked", "new key");
-    dir.ok("verify --cert one/node-1.crt --ca certs/ca.crt");
+    refused(&dir, &format!("{verify}/ca.crt"), "revoked", "new key");
+    dir.ok("verify --cert one/node-1.crt --ca one/ca.crt");
     // An empty CRL file indicates an incomplete write and must not disable revocation checks.
     dir.write("empty.pem", "");
     dir.fails(

@@ -27,9 +27,12 @@ fn init_and_issue_write_the_expected_files() {
     assert_eq!(dir.names("certs"), ["ca.crt"]);
     assert_eq!(
         dir.names("safe"),
-        ["ca.key", "ca.record.json", "ca.record.lock"]
+        [".gitignore", "ca.key", "ca.record.json", "ca.record.lock"]
     );
-    assert_eq!(dir.names("one"), ["ca.crt", "node-1.crt", "node-1.key"]);
+    assert_eq!(
+        dir.names("one"),
+        [".gitignore", "ca.crt", "node-1.crt", "node-1.key"]
+    );
     #[cfg(unix)]
     {
         for key in ["safe/ca.key", "safe/ca.record.json", "one/node-1.key"] {
@@ -264,7 +267,10 @@ fn failed_adoption_leaves_no_record() {
     fs4::FileExt::lock(&lock).unwrap();
     let adopt = format!("ca adopt {CA}");
     dir.fails(&adopt, 1, "try again when it has finished");
-    assert_eq!(dir.names("safe"), ["ca.key", "ca.record.lock"]);
+    assert_eq!(
+        dir.names("safe"),
+        [".gitignore", "ca.key", "ca.record.lock"]
+    );
     drop(lock);
     dir.warned(&adopt, "--cert");
     dir.ok(&format!("crl {CA}"));
@@ -338,7 +344,10 @@ fn certificate_with_a_custom_file_name_is_not_renewed_in_place() {
              output directory with --out",
         );
     }
-    assert_eq!(dir.names("one"), ["ca.crt", "node-1.key", "svid.crt"]);
+    assert_eq!(
+        dir.names("one"),
+        [".gitignore", "ca.crt", "node-1.key", "svid.crt"]
+    );
     dir.ok(&format!("{renew} --out new"));
     assert_eq!(dir.names("new"), ["ca.crt", "node-1.crt"]);
 }

@@ -407,7 +407,10 @@ fn init_does_not_replace_an_existing_ca() {
             "--overwrite would destroy the existing CA",
         );
     }
-    assert_eq!(dir.names("safe"), ["ca.key", "ca.record.json"]);
+    assert_eq!(
+        dir.names("safe"),
+        [".gitignore", "ca.key", "ca.record.json"]
+    );
     dir.fails(&format!("ca adopt {CA}"), 1, "the CA already has a record");
     // Keys that differ only in their extension get separate records.
     for year in ["2025", "2026"] {

@@ -8,6 +8,7 @@ mod issuing;
 mod lifecycle;
 mod mistakes;
 mod openssl;
+mod private;
 mod readme;
 mod refreshing;
 mod restored;

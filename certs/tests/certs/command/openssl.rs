@@ -106,3 +106,95 @@ fn request_created_by_openssl_is_signed() {
         "unsupported key type",
     );
 }
+
+const CA_EXTENSIONS: &str = "-addext basicConstraints=critical,CA:true";
+
+const NODE_EXTENSIONS: &str = "-addext extendedKeyUsage=serverAuth,clientAuth \
+                               -addext subjectAltName=URI:spiffe://prod.example/node/1";
+
+/// Creates `NAME.key` and `NAME.crt` with a P-384 key. Returns `None` without openssl.
+fn certify(dir: &Workdir, name: &str, options: &str) -> Option<()> {
+    dir.write("empty.cnf", "");
+    let subject = name.replace('/', "-");
+    let words = format!(
+        "req -config empty.cnf -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes \
+         -subj /CN={subject} -keyout {name}.key -out {name}.crt {options}"
+    );
+    let outcome = openssl(dir, &words)?;
+    assert_eq!(outcome.exit, Some(0), "{outcome:?}");
+    Some(())
+}
+
+/// Creates a root CA, and a directory `node` that trusts it. Returns `None` without openssl.
+fn with_root() -> Option<Workdir> {
+    let dir = Workdir::empty();
+    certify(&dir, "root", &format!("-days 1000 {CA_EXTENSIONS}"))?;
+    dir.write("node/ca.crt", &dir.read("root.crt"));
+    #[cfg(unix)]
+    dir.set_mode("node", 0o700);
+    Some(dir)
+}
+
+fn certify_node(dir: &Workdir, issuer: &str, options: &str) {
+    let signer = format!("-CA {issuer}.crt -CAkey {issuer}.key -days 90");
+    let options = format!("{signer} {NODE_EXTENSIONS} {options}");
+    certify(dir, "node/tls", &options).unwrap();
+}
+
+/// Asserts that `doctor` names `cause`, and does not advise a command that needs our own CA.
+#[track_caller]
+fn assert_doctor_finds(dir: &Workdir, cause: &str) {
+    let outcome = dir.run("doctor node");
+    assert_eq!(outcome.exit, Some(1), "{outcome:?}");
+    assert!(outcome.out.contains(cause), "{outcome:?}");
+    assert!(!outcome.out.contains("quicraft-certs"), "{outcome:?}");
+}
+
+#[test]
+fn crl_without_a_number_is_explained() {
+    let Some(dir) = with_root() else { return };
+    certify_node(&dir, "root", "");
+    dir.write("index", "");
+    dir.write("number", "01\n");
+    let generate = |more: &str| {
+        dir.write("ca.cnf", &format!("[own]\ndatabase = index\n{more}"));
+        let words = "ca -config ca.cnf -name own -cert root.crt -keyfile root.key -md sha256 \
+                     -gencrl -crldays 30 -out node/crl.pem";
+        assert_eq!(openssl(&dir, words).unwrap().exit, Some(0));
+    };
+    generate("");
+    assert_doctor_finds(&dir, "set crlnumber");
+    generate("crlnumber = number\n");
+    dir.ok("doctor node");
+}
+
+#[test]
+fn unsupported_hash_is_named() {
+    let Some(dir) = with_root() else { return };
+    certify_node(&dir, "root", "-sha1");
+    assert_doctor_finds(&dir, "signed with ECDSA and SHA-1");
+    // Only ring lacks this algorithm.
+    if cfg!(not(feature = "aws-lc-rs")) {
+        certify_node(&dir, "root", "-sha512");
+        assert_doctor_finds(&dir, "signed with ECDSA and SHA-512");
+    }
+    certify_node(&dir, "root", "-sha384");
+    dir.ok("doctor node");
+}
+
+#[test]
+fn renewal_is_due_before_the_intermediate_expires() {
+    let Some(dir) = with_root() else { return };
+    let options = format!("-CA root.crt -CAkey root.key -days 2 {CA_EXTENSIONS}");
+    certify(&dir, "issuing", &options).unwrap();
+    certify_node(&dir, "issuing", "");
+    let check = "needs-renewal --cert node/tls.crt --within 3";
+    assert_eq!(dir.run(check).exit, Some(1));
+
+    let chain = ["node/tls.crt", "root.crt", "issuing.crt"].map(|name| dir.read(name));
+    dir.write("node/tls.crt", &chain.concat());
+    assert!(dir.ok(check).contains("the intermediate CA CN=issuing"));
+    let (_, renewal) = dir.json(check);
+    let end = renewal["not_after"].as_str().unwrap();
+    assert!(dir.ok("doctor node").contains(end));
+}

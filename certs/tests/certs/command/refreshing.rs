@@ -106,7 +106,7 @@ fn directory_of_a_kubernetes_secret_is_checked_and_refreshed() {
     assert_eq!(dir.json("needs-renewal --cert one/tls.crt").0, 1);
     assert_eq!(
         dir.names("one"),
-        ["ca.crt", "crl.pem", "tls.crt", "tls.key"]
+        [".gitignore", "ca.crt", "crl.pem", "tls.crt", "tls.key"]
     );
 }
 

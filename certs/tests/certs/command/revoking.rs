@@ -218,3 +218,42 @@ fn stale_crl_does_not_block_renewal() {
     dir.write("one/crl.pem", &list);
     dir.ok(&format!("renew --cert one/node-1.crt {CA} --overwrite"));
 }
+
+#[test]
+fn node_that_is_certified_after_a_revocation_refuses_the_revoked_peer() {
+    let dir = Workdir::with_node();
+    dir.ok(&format!("crl {CA}"));
+    dir.write("outdated/crl.pem", &dir.read("certs/crl.pem"));
+    dir.ok(&format!("revoke --id 1 {CA}"));
+
+    dir.ok("node csr --cluster prod.example --id 2 --out signed");
+    let options = format!("--cluster prod.example {CA}");
+    dir.ok(&format!(
+        "node sign --csr signed/node-2.csr --id 2 {options} --out signed"
+    ));
+    dir.ok(&format!("node issue --id 3 {options} --out issued"));
+    dir.ok(&format!("node issue --id 4 {options} --out outdated"));
+    for node in ["signed", "issued", "outdated"] {
+        let (_, verdict) = dir.json(&format!("verify --cert one/node-1.crt --ca {node}/ca.crt"));
+        assert_eq!(verdict["rule"], "revoked", "{node}");
+    }
+}
+
+#[test]
+fn renewal_gives_a_node_no_crl_while_nothing_is_revoked() {
+    let dir = Workdir::with_node();
+    dir.ok(&format!("crl {CA}"));
+    dir.ok(&format!("renew --cert one/node-1.crt {CA} --overwrite"));
+    assert!(!dir.path("one/crl.pem").exists());
+}
+
+#[test]
+fn crl_of_another_ca_is_not_replaced_for_a_revocation() {
+    let dir = Workdir::in_rotation();
+    let both = dir.read("one/crl.pem");
+    let issue = format!("node issue --cluster prod.example {CA}");
+    dir.ok(&format!("{issue} --id 2 --out two"));
+    dir.ok(&format!("revoke --id 2 {CA}"));
+    dir.warned(&format!("{issue} --id 3 --out one"), "lacks revocations");
+    assert_eq!(dir.read("one/crl.pem"), both);
+}

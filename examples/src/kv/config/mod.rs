@@ -46,7 +46,8 @@ pub struct CertificateFiles {
     pub cert: PathBuf,
     /// This node's private key.
     pub key: PathBuf,
-    /// The certificate revocation lists (CRLs). If `None`, no certificate is treated as revoked.
+    /// The certificate revocation lists (CRLs). If `None`, `crl.pem` next to the CA bundle is used
+    /// as soon as it exists.
     pub crl: Option<PathBuf>,
     /// Whether to accept a key file that other users can read. Defaults to `false`.
     pub allow_insecure_key_permissions: bool,

@@ -58,8 +58,8 @@ pub struct Settings {
     /// This node's private key (PEM)
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// File with one certificate revocation list per CA (PEM). Without this file, no certificate is
-    /// treated as revoked
+    /// File with one certificate revocation list per CA (PEM) [default: crl.pem next to --ca, as soon
+    /// as it exists]
     #[arg(long, value_name = "FILE")]
     pub crl: Option<PathBuf>,
     /// Accept a key file that other users can read, as in a Kubernetes Secret with fsGroup

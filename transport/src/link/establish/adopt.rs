@@ -79,6 +79,8 @@ pub(crate) fn adopt(
         entry_bytes_max: config
             .entry_bytes_max
             .min(introduction.entry_bytes_max as usize),
+        certificate_ends: certificate
+            .verified_until(local.credentials.current().trust(), local.credentials.now()),
         certificate,
         took: now - started.at,
         established_in: now - absent_since,

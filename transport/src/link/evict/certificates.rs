@@ -269,7 +269,7 @@ fn set_gauges(local: &Arc<LocalNode>, issuers: &mut BTreeMap<String, u32>) {
         };
         let certificate = &link.handshake.certificate;
         metrics::gauge!("quicraft_certificate_seconds_left", "peer" => peer.id().to_string())
-            .set(seconds_left(certificate.not_after()));
+            .set(seconds_left(link.handshake.certificate_ends));
         let issuer = certificate.issuer().to_owned();
         *issuers.entry(issuer).or_default() += 1;
     }

@@ -7,8 +7,8 @@ use std::{fs, io};
 use clap::Args;
 use quicraft_certs::{
     CRL_NOTICE, CertificateDer, CertificateFacts, CertificateRefusal, ClusterName, CredentialError,
-    CredentialFiles, CredentialSettings, Credentials, CrlFacts, NodeId, PeerCertificate,
-    StagedFiles, WallClock, is_crl_of,
+    CredentialFiles, CredentialPart, CredentialSettings, Credentials, CrlFacts, InvalidTrust,
+    NodeId, PeerCertificate, StagedFiles, WallClock, is_crl_of,
 };
 use rustls_pki_types::CertificateRevocationListDer;
 use serde_json::json;
@@ -26,6 +26,12 @@ use crate::values::{cluster_name, node_id};
 /// The warning comes early because every node must trust the new CA before any node can use a
 /// certificate from it.
 const CA_NOTICE: u64 = 180 * DAY;
+
+/// The fix for an intermediate CA that expires.
+const NEW_CHAIN: &str = "renew the intermediate CA, then install a certificate with the new chain";
+
+/// The fix for files that `quicraft-certs` cannot produce, because they come from another PKI.
+const ASK_ISSUER: &str = "get new files from the CA that issued them";
 
 /// Check a node's certificate directory and suggest fixes. Exits with 1 if the node would not start
 #[derive(Debug, Args)]
@@ -391,7 +397,6 @@ impl<'a> Inspection<'a> {
             &certificate,
             certificate.with_extension("key"),
         )
-        .watch_for_crl()
         .allow_insecure_key_permissions(self.doctor.allow_insecure_key_permissions);
         let mut settings = CredentialSettings::default();
         settings.expected_cluster.clone_from(&self.doctor.cluster);
@@ -405,20 +410,30 @@ impl<'a> Inspection<'a> {
             }
         };
 
-        let end = credentials.not_after();
+        let expiries = credentials.expiries();
+        let end = expiries
+            .iter()
+            .filter(|expiry| expiry.part != CredentialPart::Crl)
+            .fold(credentials.not_after(), |end, expiry| end.min(expiry.at));
         report.line(format!(
             "{}: valid until {}",
             credentials.identity(),
             date(end)
         ));
         if self.now >= credentials.renewal_due() {
+            let ends_with_intermediate = expiries
+                .iter()
+                .any(|expiry| expiry.part == CredentialPart::Intermediate);
+            let (part, remedy) = if ends_with_intermediate {
+                ("the certificate's intermediate CA", NEW_CHAIN.to_owned())
+            } else {
+                ("the certificate", self.renew(node))
+            };
+            let end = credentials.not_after();
             let away = distance(self.now, end);
             findings.warning(
-                format!(
-                    "node {node}: the certificate expires {away} ({})",
-                    date(end)
-                ),
-                self.renew(node),
+                format!("node {node}: {part} expires {away} ({})", date(end)),
+                remedy,
             );
         }
         if let Some(next_update) = credentials.trust().crl_next_update()
@@ -454,10 +469,11 @@ impl<'a> Inspection<'a> {
             }
             CredentialError::Refused { file, refusal, .. } => {
                 let remedy = match refusal {
-                    CertificateRefusal::Expired { .. } => self.renew(node),
                     CertificateRefusal::NotYetValid { .. } => {
                         "check `date`, and set the clock of this machine".to_owned()
                     }
+                    _ if self.has_other_pki() => ASK_ISSUER.to_owned(),
+                    CertificateRefusal::Expired { .. } => self.renew(node),
                     CertificateRefusal::StaleCrl { .. }
                     | CertificateRefusal::UnknownRevocationStatus
                     | CertificateRefusal::ForeignCrl => self.new_lists(),
@@ -470,10 +486,26 @@ impl<'a> Inspection<'a> {
             CredentialError::OtherCluster { found, .. } => format!(
                 "quicraft-certs doctor {folder} --cluster {found}, or install the correct files"
             ),
+            // A bundle would only copy the unusable CRL.
+            CredentialError::Trust {
+                problem: InvalidTrust::Crl { .. },
+                ..
+            } => self.new_lists(),
+            _ if self.has_other_pki() => ASK_ISSUER.to_owned(),
             CredentialError::Trust { .. } => self.new_bundle(self.trusted()),
             _ => issue,
         };
         (explain(error), remedy)
+    }
+
+    /// Returns whether the directory trusts only CAs that `quicraft-certs` has not created. Its own
+    /// CAs are constrained to the name of one cluster.
+    fn has_other_pki(&self) -> bool {
+        let is_own = |facts: &CertificateFacts| {
+            let constraints = facts.authority.as_ref();
+            constraints.is_none_or(|constraints| constraints.permitted_dns.len() == 1)
+        };
+        !self.authorities.is_empty() && !self.authorities.iter().any(|(facts, _)| is_own(facts))
     }
 
     /// Returns the number of trusted CAs in the directory, or 1 if the bundle is unreadable.
@@ -500,6 +532,10 @@ impl<'a> Inspection<'a> {
     /// several CAs, the suggestion also bundles their CRLs, so that the CRL of one CA does not
     /// overwrite the others.
     fn new_lists(&self) -> String {
+        if self.has_other_pki() {
+            let file = self.crl.display();
+            return format!("put a new CRL from each CA of the chain into {file}");
+        }
         let make = "quicraft-certs crl --ca DIR --ca-key FILE";
         match self.trusted() {
             1 => make.to_owned(),
@@ -508,6 +544,9 @@ impl<'a> Inspection<'a> {
     }
 
     fn renew(&self, node: NodeId) -> String {
+        if self.has_other_pki() {
+            return ASK_ISSUER.to_owned();
+        }
         format!(
             "quicraft-certs renew --cert {} --ca DIR --ca-key FILE --overwrite",
             self.certificate(node).display()

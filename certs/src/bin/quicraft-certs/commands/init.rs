@@ -4,19 +4,16 @@
 //! created itself. After an error, it can therefore remove those directories without losing data.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, File};
-use std::io;
-#[cfg(unix)]
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::{Args, Command};
-use quicraft_certs::{Audience, ClusterName, Overwrite, StagedFiles};
+use quicraft_certs::ClusterName;
+use quicraft_certs::internal::{create_private, ignore_all_in, sync_parent};
 use serde_json::json;
 
 use super::{ca_init, crl, node_issue};
 use crate::failure::Failure;
-use crate::folder::{CRL_FILE, folder_of};
 use crate::report::Report;
 use crate::values::cluster_name;
 
@@ -79,6 +76,12 @@ struct Layout {
 impl Layout {
     /// Writes the CA, the CRL and the nodes' files into the empty directories.
     fn fill(&self, cluster: &ClusterName) -> Result<Report, Failure> {
+        for directory in [&self.safe].into_iter().chain(&self.nodes) {
+            ignore_all_in(directory).map_err(|error| {
+                Failure::at("write", directory, format!("cannot be written: {error}"))
+            })?;
+        }
+
         let key = self.safe.join("ca.key");
         let cluster_option = option("cluster", cluster.as_str());
         let ca_option = option("ca", &self.ca);
@@ -88,9 +91,6 @@ impl Layout {
             parse::<ca_init::Init>(&[&cluster_option, &option("out", &self.ca), &key_option])?
                 .run()?;
         let list = parse::<crl::Crl>(&[&ca_option, &key_option])?.run()?;
-        let path = self.ca.join(CRL_FILE);
-        let text = fs::read_to_string(&path)
-            .map_err(|error| Failure::at("read", &path, format!("cannot be read: {error}")))?;
 
         let mut report = Report::done();
         let safe = self.safe.display();
@@ -105,11 +105,6 @@ impl Layout {
 
         let mut nodes = Vec::new();
         for (id, directory) in (1_u64..).zip(&self.nodes) {
-            // Copy the CRL first, so that `node issue` validates the certificate against it.
-            let mut files = StagedFiles::new(Overwrite::Never);
-            files.add(&directory.join(CRL_FILE), &text, Audience::Everybody)?;
-            files.commit()?;
-
             let node = parse::<node_issue::Issue>(&[
                 &cluster_option,
                 &option("id", id.to_string()),
@@ -202,12 +197,8 @@ impl Created {
         }
         // Sync the entries of the new directories here. The commands that fill them sync their own
         // files, but not the entry of a directory that already exists.
-        if cfg!(unix) {
-            for path in self.parents.iter().chain([&layout.safe]) {
-                File::open(folder_of(path))
-                    .and_then(|directory| directory.sync_all())
-                    .map_err(|error| failed(path, error))?;
-            }
+        for path in self.parents.iter().chain([&layout.safe]) {
+            sync_parent(path).map_err(|error| failed(path, error))?;
         }
         Ok(())
     }
@@ -229,13 +220,4 @@ impl Created {
         }
         failure
     }
-}
-
-/// Creates a directory that only its owner can access. Fails if the path exists.
-fn create_private(path: &Path) -> io::Result<()> {
-    let mut builder = DirBuilder::new();
-    builder.recursive(false);
-    #[cfg(unix)]
-    builder.mode(0o700);
-    builder.create(path)
 }

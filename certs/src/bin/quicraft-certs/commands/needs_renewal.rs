@@ -1,25 +1,25 @@
 //! The `needs-renewal` command, whose exit code tells a script whether to renew a certificate.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::WallClock;
+use quicraft_certs::{CertificateFacts, WallClock};
 
 use crate::date::{DAY, date, distance};
 use crate::failure::Failure;
-use crate::pem::first_certificate;
+use crate::pem::{certificates, facts};
 use crate::report::Report;
 
 /// Check whether a certificate is due for renewal, and report the answer as the exit code
 ///
 /// The exit codes are: exit 0 renew now, 1 not yet, 2 error. Renewal is due after two thirds of the
 /// validity period, or, with --within, the given number of days before expiry. An expired
-/// certificate is also due. If the output cannot be written, the exit code is always 2.
+/// certificate is also due, and so is one whose intermediate CA is due and does not outlast it. If the output cannot be written, the exit code is always 2.
 ///
 /// In a script, use: if quicraft-certs needs-renewal --cert FILE; then ...; fi
 #[derive(Debug, Args)]
 pub(crate) struct NeedsRenewal {
-    /// The certificate to check
+    /// The certificate to check, followed by any intermediates
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
     /// Report that renewal is due this many days before expiry [default: after two thirds of the
@@ -44,8 +44,12 @@ impl NeedsRenewal {
 
     fn answer(&self) -> Result<Report, Failure> {
         let mut report = Report::done();
-        let (_, facts) = first_certificate(&self.cert)?;
-        let due = due(facts.not_before, facts.not_after, self.within);
+        let chain = read_chain(&self.cert)?;
+        let own = &chain[0];
+        let first_to_end = first_to_end(&chain);
+        let due_of = |facts: &CertificateFacts| due(facts.not_before, facts.not_after, self.within);
+        let due = due_of(own).min(due_of(first_to_end));
+        let not_after = first_to_end.not_after;
         let now = WallClock::system().now().as_secs();
         let is_due = now >= due;
 
@@ -61,16 +65,47 @@ impl NeedsRenewal {
             if is_due { "renew now" } else { "not yet" },
             distance(now, due),
             date(due),
-            distance(now, facts.not_after),
-            date(facts.not_after)
+            distance(now, not_after),
+            date(not_after)
         ));
+        if first_to_end != own {
+            report.line(format!(
+                "the intermediate CA {} expires then, so the new certificate needs a newer one",
+                first_to_end.subject
+            ));
+        }
         report.field("cert", self.cert.display().to_string());
         report.field("needs_renewal", is_due);
-        report.field("expired", now > facts.not_after);
+        report.field("expired", now > not_after);
         report.field("due", date(due));
-        report.field("not_after", date(facts.not_after));
+        report.field("not_after", date(not_after));
         Ok(report)
     }
+}
+
+/// Returns the first certificate in a file, followed by the intermediate CAs above it. Of several
+/// certificates for one CA, the one that lasts longest counts.
+fn read_chain(path: &Path) -> Result<Vec<CertificateFacts>, Failure> {
+    let mut others = Vec::new();
+    for der in certificates(path)? {
+        others.push(facts(&der, path)?);
+    }
+    let mut chain = vec![others.remove(0)];
+    while let Some(last) = chain.last()
+        && let Some(issuer) = others
+            .extract_if(.., |other| other.subject == last.issuer)
+            .max_by_key(|issuer| issuer.not_after)
+        && !issuer.self_issued
+    {
+        chain.push(issuer);
+    }
+    Ok(chain)
+}
+
+/// Returns the certificate of a chain that expires first. A CA wins a tie.
+fn first_to_end(chain: &[CertificateFacts]) -> &CertificateFacts {
+    let first = chain.iter().rev().min_by_key(|facts| facts.not_after);
+    first.unwrap_or(&chain[0])
 }
 
 /// Returns the Unix time at which a certificate is due for renewal.

@@ -17,7 +17,7 @@ pub(crate) struct Issue {
     node: NodeArgs,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// Output directory for ca.crt, node-N.crt and node-N.key, created if needed
+    /// Output directory for ca.crt, crl.pem, node-N.crt and node-N.key, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]

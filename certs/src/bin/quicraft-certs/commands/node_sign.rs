@@ -7,7 +7,7 @@ use quicraft_certs::{AuthorityError, CertificateRequest, read_public};
 
 use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;
-use crate::folder::certificate_file;
+use crate::folder::{CRL_FILE, certificate_file};
 use crate::report::Report;
 use crate::values::NodeArgs;
 
@@ -22,7 +22,7 @@ pub(crate) struct Sign {
     node: NodeArgs,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// Output directory for ca.crt and node-N.crt, created if needed
+    /// Output directory for ca.crt, crl.pem and node-N.crt, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
@@ -57,8 +57,13 @@ impl Sign {
                  revoked; use the certificate only if the request was made with a new key",
             );
         }
+        let crl = if self.out.join(CRL_FILE).exists() {
+            ", crl.pem"
+        } else {
+            ""
+        };
         report.line(format!(
-            "copy ca.crt and node-{}.crt to the directory that contains the node's key",
+            "copy ca.crt{crl} and node-{}.crt to the directory that contains the node's key",
             self.node.id
         ));
         Ok(())

@@ -28,7 +28,7 @@ pub(crate) struct Verify {
     /// crl.pem
     #[arg(long, value_name = "PATH")]
     ca: PathBuf,
-    /// The CRL file [default: crl.pem in the --ca directory, if it exists]
+    /// The CRL file [default: crl.pem next to the trusted CAs, if it exists]
     #[arg(long, value_name = "FILE")]
     crl: Option<PathBuf>,
     /// Also check that this key matches the certificate
@@ -134,13 +134,13 @@ impl Verify {
 
     fn trust(&self, cluster: ClusterName, report: &mut Report) -> Result<Trust, Failure> {
         let mut ca = self.ca.clone();
-        let mut crl = self.crl.clone();
-        if self.ca.is_dir() {
+        if ca.is_dir() {
             ca.push(CA_FILE);
-            let default_crl = self.ca.join(CRL_FILE);
-            if crl.is_none() && default_crl.exists() {
-                crl = Some(default_crl);
-            }
+        }
+        let default_crl = ca.with_file_name(CRL_FILE);
+        let mut crl = self.crl.clone();
+        if crl.is_none() && default_crl.exists() {
+            crl = Some(default_crl);
         }
 
         let crl_text = match &crl {
