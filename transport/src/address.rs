@@ -7,6 +7,10 @@ use std::str::FromStr;
 
 use futures_util::future::BoxFuture;
 
+/// Nodes pass addresses on to each other, and an interface has a meaning only on its own machine.
+const LINK_LOCAL: &str = "a link-local address needs an interface, which other machines cannot \
+    share, so give the node another address, for example in fd00::/8";
+
 /// The address of a peer: `host:port`, `1.2.3.4:port` or `[v6]:port`.
 ///
 /// The address is stored as written and resolved again for every dial, so DNS changes take effect.
@@ -54,6 +58,14 @@ impl FromStr for PeerAddress {
             return Err(invalid(
                 "it is a URL, but only the host and the port are needed",
             ));
+        }
+        if text.contains([',', '=']) {
+            return Err(invalid(
+                "it is a list, but each member and address must be given separately",
+            ));
+        }
+        if text.contains('%') {
+            return Err(invalid(LINK_LOCAL));
         }
 
         let (host, port) = match text.strip_prefix('[') {
@@ -135,7 +147,8 @@ pub trait Resolver: Send + Sync + 'static {
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
-/// A [`Resolver`] that uses the operating system's name resolution.
+/// A [`Resolver`] that uses the operating system's name resolution. It refuses link-local IPv6
+/// addresses that have no interface, because no response from such an address would be recognized.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct SystemResolver;
@@ -144,12 +157,25 @@ impl Resolver for SystemResolver {
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
             if let Ok(ip) = address.host.parse::<IpAddr>() {
-                return Ok(vec![SocketAddr::new(ip, address.port)]);
+                return dialable(vec![SocketAddr::new(ip, address.port)]);
             }
             let found = tokio::net::lookup_host((address.host.as_str(), address.port)).await?;
-            Ok(found.collect())
+            dialable(found.collect())
         })
     }
+}
+
+/// Removes the link-local addresses that have no interface, and fails if there are no others.
+fn dialable(mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
+    let lacks_interface = |address: &SocketAddr| match address {
+        SocketAddr::V6(address) => address.ip().is_unicast_link_local() && address.scope_id() == 0,
+        SocketAddr::V4(_) => false,
+    };
+    if !found.is_empty() && found.iter().all(lacks_interface) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, LINK_LOCAL));
+    }
+    found.retain(|address| !lacks_interface(address));
+    Ok(found)
 }
 
 /// Returns at most `limit` of the resolved addresses, in the order in which to dial them. IPv6 and
@@ -210,6 +236,11 @@ mod tests {
             ("::1:80", "an IPv6 address needs brackets"),
             ("[::1]80", "there is no `]:` after the host"),
             ("[host]:80", "the brackets do not contain an IPv6 address"),
+            ("[fe80::1%eth0]:80", LINK_LOCAL),
+            (
+                "a:1,2=b:2",
+                "it is a list, but each member and address must be given separately",
+            ),
             ("ho st:80", "the host name contains an invalid character"),
             (
                 "http://host:80",
@@ -243,5 +274,14 @@ mod tests {
         );
         assert_eq!(dial_order(&found, true, 2).len(), 2);
         assert!(dial_order(&found[2..], false, 10).is_empty());
+    }
+
+    #[test]
+    fn link_local_address_is_dialled_only_with_an_interface() {
+        let [bare, scoped, routable] = ["[fe80::1]:1", "[fe80::1%2]:1", "[fd00::1]:1"]
+            .map(|text| text.parse::<SocketAddr>().unwrap());
+        assert_eq!(dialable(vec![bare]).unwrap_err().to_string(), LINK_LOCAL);
+        let kept = dialable(vec![bare, scoped, routable]).unwrap();
+        assert_eq!(kept, [scoped, routable]);
     }
 }
