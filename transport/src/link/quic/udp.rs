@@ -41,6 +41,17 @@ pub(crate) struct CappedSocket {
     /// The maximum number of datagrams per send. The socket's own limit may be lower.
     segments_max: usize,
     fallbacks: Arc<Fallbacks>,
+    /// Whether peers may change their addresses without a handshake.
+    allows_migration: bool,
+}
+
+/// Returns whether a datagram is a Retry packet (RFC 9000, 17.2.5).
+fn is_retry(datagram: &[u8]) -> bool {
+    const LONG_HEADER_AND_TYPE: u8 = 0xb0;
+
+    datagram
+        .first()
+        .is_some_and(|first| first & LONG_HEADER_AND_TYPE == LONG_HEADER_AND_TYPE)
 }
 
 impl CappedSocket {
@@ -62,15 +73,28 @@ impl CappedSocket {
             pollers: Mutex::default(),
             segments_max,
             fallbacks,
+            allows_migration: config.migration,
         }
+    }
+
+    /// Returns whether `datagram` may be the first on its path, which makes it subject to the ECN
+    /// fallback. quinn marks packets again on each new path, even if the previous path dropped them.
+    fn may_open_path(&self, datagram: &[u8]) -> bool {
+        self.allows_migration || is_handshake(datagram)
+    }
+
+    /// Returns whether the ECN mark must be removed from `transmit`.
+    fn removes_mark(&self, transmit: &Transmit<'_>) -> bool {
+        transmit.ecn.is_some()
+            && self.may_open_path(transmit.contents)
+            && !self.fallbacks.marks(transmit.destination)
     }
 
     /// Sends the datagrams of `transmit` one by one. After an error, quinn repeats all of them, and the
     /// peer discards the duplicates.
     fn send_plainly(&self, socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
         let destination = transmit.destination;
-        let marks = !is_handshake(transmit.contents) || self.fallbacks.marks(destination);
-        let ecn = if marks { transmit.ecn } else { None };
+        let ecn = transmit.ecn.filter(|_| !self.removes_mark(transmit));
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
 
         for contents in transmit.contents.chunks(size.max(1)) {
@@ -126,6 +150,7 @@ impl AsyncUdpSocket for CappedSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let is_batch = transmit.segment_size.is_some();
         let is_plain = is_handshake(transmit.contents)
+            || self.removes_mark(transmit)
             || (is_batch && !self.fallbacks.batches(transmit.destination));
         match &*self.open.load() {
             Some(open) if is_plain => self.send_plainly(open, transmit),
@@ -147,7 +172,8 @@ impl AsyncUdpSocket for CappedSocket {
             ready!(self.with_socket(Poll::Pending, |socket| socket.poll_recv(cx, buffers, meta)))?;
 
         for (buffer, meta) in buffers.iter().zip(meta).take(count) {
-            if meta.len > 0 && is_handshake(buffer) {
+            // quinn never marks a Retry, so that packet says nothing about the path.
+            if meta.len > 0 && self.may_open_path(buffer) && !is_retry(buffer) {
                 self.fallbacks.set_marks(meta.addr, meta.ecn.is_some());
             }
         }
@@ -241,6 +267,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Waker;
 
+    use quinn::udp::EcnCodepoint;
     use tokio_util::task::TaskTracker;
 
     use super::*;
@@ -385,5 +412,45 @@ mod tests {
         // The count never exceeds the kernel's limit, and is at least one.
         assert_eq!(segments(3, 1_452), 3);
         assert_eq!(segments(0, 1_452), 1);
+    }
+
+    /// Returns whether a socket removes the mark from a packet that begins with `sent`, after an
+    /// unmarked packet that begins with `received` has arrived from the same address.
+    fn removes_mark_after(received: u8, sent: u8, migration: bool) -> bool {
+        let config = TransportConfig {
+            migration,
+            ..TransportConfig::default()
+        };
+        let socket = capped(&Arc::new(Offload(1.into())), &config);
+        let mut datagram = [received];
+        let mut meta = [RecvMeta::default()];
+        meta[0].len = 1;
+        let mut context = Context::from_waker(Waker::noop());
+        let mut buffers = [IoSliceMut::new(&mut datagram)];
+        let read = socket.poll_recv(&mut context, &mut buffers, &mut meta);
+        assert!(matches!(read, Poll::Ready(Ok(1))));
+
+        socket.removes_mark(&Transmit {
+            destination: meta[0].addr,
+            ecn: Some(EcnCodepoint::Ect0),
+            contents: &[sent],
+            segment_size: None,
+            src_ip: None,
+        })
+    }
+
+    #[test]
+    fn unmarked_retry_does_not_switch_ecn_off() {
+        const INITIAL: u8 = 0xc0;
+        const RETRY: u8 = 0xf0;
+        assert!(removes_mark_after(INITIAL, INITIAL, false));
+        assert!(!removes_mark_after(RETRY, INITIAL, false));
+    }
+
+    #[test]
+    fn peer_that_migrates_without_marks_gets_none() {
+        const SHORT_HEADER: u8 = 0x40;
+        assert!(removes_mark_after(SHORT_HEADER, SHORT_HEADER, true));
+        assert!(!removes_mark_after(SHORT_HEADER, SHORT_HEADER, false));
     }
 }
