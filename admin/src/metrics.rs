@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use quicraft_manager::{NodeStanding, RaftManager};
 
 /// The handle of the Prometheus metrics recorder, or `None` if another global recorder was
 /// installed first.
@@ -69,6 +70,32 @@ pub fn text() -> Option<String> {
     Some(recorder.render())
 }
 
+/// Leaves the series of removed nodes out of the metrics `text`. The `metrics` facade cannot delete a
+/// series, and a node's ID is never used again.
+pub(crate) fn without_removed_nodes(text: String, manager: &RaftManager) -> String {
+    let Ok(state) = manager.cluster_state() else {
+        return text;
+    };
+    without_peers(&text, |peer| {
+        state.standing(peer) == Some(NodeStanding::Removed)
+    })
+}
+
+fn without_peers(text: &str, is_removed: impl Fn(u64) -> bool) -> String {
+    text.split_inclusive('\n')
+        .filter(|line| !peer_of(line).is_some_and(&is_removed))
+        .collect()
+}
+
+/// Returns the node in the label `peer`, if `line` is one of Quicraft's series and has that label.
+fn peer_of(line: &str) -> Option<u64> {
+    let (_, labels) = line.strip_prefix("quicraft_")?.split_once('{')?;
+    let value = labels
+        .split([',', '}'])
+        .find_map(|label| label.strip_prefix("peer="))?;
+    value.trim_matches('"').parse().ok()
+}
+
 /// Periodically aggregates the recorder's buffered samples.
 ///
 /// The recorder buffers one sample per request. Without this thread, the buffer would grow without
@@ -101,5 +128,28 @@ mod tests {
         ] {
             assert!(text.lines().any(|line| line == expected), "{text}");
         }
+    }
+
+    #[test]
+    fn series_of_a_removed_peer_are_left_out() {
+        let recorder = builder().unwrap().build_recorder();
+        metrics::with_local_recorder(&recorder, || {
+            for peer in ["3", "33", "self"] {
+                metrics::gauge!("quicraft_link_up", "peer" => peer).set(0);
+                metrics::gauge!("quicraft_lag", "group" => "a", "peer" => peer).set(0);
+                metrics::gauge!("application_clients", "peer" => peer).set(0);
+            }
+        });
+        let all = recorder.handle().render();
+        let kept = without_peers(&all, |peer| peer == 3);
+        let mut dropped: Vec<_> = all.lines().filter(|line| !kept.contains(line)).collect();
+        dropped.sort_unstable();
+        assert_eq!(
+            dropped,
+            [
+                r#"quicraft_lag{group="a",peer="3"} 0"#,
+                r#"quicraft_link_up{peer="3"} 0"#
+            ]
+        );
     }
 }

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::context::Context;
 use crate::Refusal;
+use crate::metrics::without_removed_nodes;
 
 /// The response to a successful probe.
 #[derive(Serialize)]
@@ -87,13 +88,14 @@ fn is_led(health: &Health, group: &GroupName) -> bool {
 
 /// Returns the metrics of this process in the Prometheus text format.
 pub(super) async fn metrics(State(context): State<Context>) -> Result<String, Refusal> {
-    context.application.metrics().ok_or_else(|| {
+    let text = context.application.metrics().ok_or_else(|| {
         Refusal::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "metrics are unavailable here, because another recorder was installed first and \
              receives them, or because quicraft_admin::metrics::start was not called",
         )
-    })
+    })?;
+    Ok(without_removed_nodes(text, &context.manager))
 }
 
 #[cfg(test)]

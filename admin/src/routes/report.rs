@@ -11,6 +11,7 @@ use quicraft_manager::{Diagnostics, RaftManager};
 
 use super::context::{Context, SHORT_TIMEOUT};
 use crate::events::Events;
+use crate::metrics::without_removed_nodes;
 use crate::{Application, Refusal, deadline_of};
 
 /// Produces the files of this node.
@@ -49,7 +50,10 @@ impl Diagnostics for ReportFiles {
         match name {
             // Events are numbered from 1, so this includes all of them.
             "events.json" => serde_json::to_string(&self.events.after(0)).ok(),
-            "metrics.txt" => self.application.metrics(),
+            "metrics.txt" => {
+                let text = self.application.metrics()?;
+                Some(without_removed_nodes(text, &self.manager))
+            }
             "settings.txt" => Some(self.settings()),
             _ => None,
         }
