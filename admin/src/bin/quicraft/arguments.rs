@@ -50,9 +50,9 @@ pub(crate) struct Options {
     /// Do not ask for confirmation
     #[arg(long, global = true)]
     pub(crate) yes: bool,
-    /// Time after which to stop waiting for a change
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 600)]
-    pub(crate) timeout: u32,
+    /// Time after which to stop waiting for a change [default: 600, or 30 for drain]
+    #[arg(long, global = true, value_name = "SECONDS")]
+    pub(crate) timeout: Option<u32>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -17,7 +17,8 @@ use crate::names::{check_replica, count_shards};
 use crate::operations::{Request, carry_out};
 use crate::session::{Failure, Session, list, table};
 
-/// The longest time for which a drain keeps trying.
+/// The default timeout of a drain. It is short, because a drain keeps trying until its deadline even
+/// if no other node can lead.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn post(session: &Session, route: &str, body: Value) -> Result<Value, Failure> {
@@ -138,9 +139,7 @@ pub(crate) async fn drain(session: &Session, node: u64, is_forced: bool) -> Resu
     if is_forced {
         body["force"] = true.into();
     }
-    // Cap the timeout, because a drain keeps trying until its deadline even if no other node can
-    // lead.
-    let timeout = session.timeout().min(DRAIN_TIMEOUT);
+    let timeout = session.timeout_or(DRAIN_TIMEOUT);
     move_leaders(session, "drain", body, timeout).await
 }
 

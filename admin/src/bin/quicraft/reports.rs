@@ -54,13 +54,14 @@ pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
             group.name.to_string(),
             group.health.clone(),
             list(group.leader),
-            list(group.members.iter().map(describe_member)),
             list(lag),
+            // This column comes last, because the meta group's list can be very long.
+            list(group.members.iter().map(describe_member)),
         ]
     });
     session.print(
         &groups,
-        &table(["GROUP", "HEALTH", "LEADER", "REPLICAS", "LAG"], rows),
+        &table(["GROUP", "HEALTH", "LEADER", "LAG", "REPLICAS"], rows),
     )
 }
 

@@ -20,6 +20,9 @@ use crate::arguments::Options;
 /// How long the node waits for the other nodes' reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The default time after which a command stops waiting for a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// The timeout of one attempt at a change. The operator sees the reason after each attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -104,7 +107,15 @@ impl Session {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.options.timeout.into())
+        self.timeout_or(CHANGE_TIMEOUT)
+    }
+
+    /// Returns the time from `--timeout`, or `default` without that option.
+    pub(crate) fn timeout_or(&self, default: Duration) -> Duration {
+        match self.options.timeout {
+            Some(seconds) => Duration::from_secs(seconds.into()),
+            None => default,
+        }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
@@ -205,5 +216,18 @@ mod tests {
             printable("é\u{1b}a\u{202e}b\u{2067}\n"),
             "é\u{fffd}a\u{fffd}b\u{fffd}\n"
         );
+    }
+
+    #[test]
+    fn timeout_option_overrides_a_shorter_default() {
+        use clap::Parser as _;
+
+        let seconds = |line: &str| {
+            let options = crate::arguments::Arguments::parse_from(line.split(' ')).options;
+            let default = Duration::from_secs(30);
+            Session { options }.timeout_or(default).as_secs()
+        };
+        assert_eq!(seconds("quicraft drain 1"), 30);
+        assert_eq!(seconds("quicraft drain 1 --timeout 90"), 90);
     }
 }
