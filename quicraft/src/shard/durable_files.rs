@@ -1,247 +1,110 @@
-//! Notices that another program has deleted or emptied the files of a durable state, or made them
-//! unreadable.
+//! Notices that another program has deleted the files of a durable state.
 //!
-//! Only the application knows which of its files it needs, and it may delete or empty any of them itself. A
-//! file therefore counts as lost only in ways that a database rarely causes:
+//! Only the application knows which of its files it needs, and it may delete or empty any of them.
+//! This module therefore reports only what no healthy state can cause: its directory is missing or
+//! unreadable, or holds no data although the state has synced its bookmarks.
 //!
-//! - It has been deleted while it is still open, which only Linux shows.
-//! - It has been deleted or emptied, and no file with any data is left.
-//! - It has been emptied, although no other file has been written since the previous check. SQLite's truncating
-//!   checkpoint can look the same, and is then reported until the next write.
-//! - Its owner may not read it.
-//!
-//! The files are never opened, because closing one would release the application's POSIX locks on it.
+//! No file is opened, because closing it would release the application's POSIX locks on it. No file
+//! is named either, because its name may come from a command.
 
-use std::collections::BTreeMap;
-use std::fs::{self, Metadata};
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
 
 use quicraft_storage::restart::LostFile;
 use quicraft_transport::descriptors::{is_exhausted, with_reserve};
 
+use super::files::Files;
+
 /// The check of one state's directory.
 #[derive(Debug)]
 pub(super) struct DurableFiles {
-    directory: PathBuf,
-    history: Mutex<History>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Facts {
-    bytes: u64,
-    modified: Option<SystemTime>,
-    is_readable: bool,
-}
-
-type Listing = BTreeMap<PathBuf, Facts>;
-
-/// The way in which a file has lost its data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Suspicion {
-    /// The file has been deleted or emptied, perhaps by the application.
-    Possible,
-    /// The file has been emptied while the application wrote nothing.
-    Emptied,
-}
-
-#[derive(Debug, Default)]
-struct History {
-    listing: Listing,
-    /// The files that had data once, and may still be needed.
-    suspects: BTreeMap<PathBuf, Suspicion>,
+    files: Files,
+    /// Whether the previous check found a problem.
+    was_suspect: AtomicBool,
 }
 
 impl DurableFiles {
-    /// Starts with the files that `directory` has now.
-    pub(super) fn new(directory: PathBuf) -> Self {
-        let history = Mutex::new(History {
-            listing: list(&directory).unwrap_or_default(),
-            suspects: BTreeMap::new(),
-        });
-        Self { directory, history }
-    }
-
-    /// Compares the files with those of the previous check. This function blocks.
-    pub(super) fn check(&self) -> Result<(), LostFile> {
-        let listing = match list(&self.directory) {
-            Ok(listing) => listing,
-            Err(error) if is_exhausted(&error) => return Ok(()),
-            Err(error) => {
-                return Err(LostFile::new(
-                    &self.directory,
-                    format!("cannot be read: {error}"),
-                ));
-            }
-        };
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        history.update(listing, is_still_open)
-    }
-}
-
-impl History {
-    fn update(
-        &mut self,
-        listing: Listing,
-        is_still_open: impl Fn(&Path) -> bool,
-    ) -> Result<(), LostFile> {
-        let before = std::mem::replace(&mut self.listing, listing);
-        let listing = &self.listing;
-        let has_data = |path: &Path| listing.get(path).is_some_and(|facts| facts.bytes > 0);
-        let has_any_data = listing.keys().any(|path| has_data(path));
-        let was_written = listing
-            .iter()
-            .any(|(path, facts)| facts.bytes > 0 && before.get(path) != Some(facts));
-
-        // A database may keep a deleted file open for a moment, so only a second check reports it.
-        self.suspects.retain(|path, suspicion| {
-            if has_data(path) {
-                return false;
-            }
-            let is_needed = *suspicion == Suspicion::Emptied && listing.contains_key(path);
-            is_needed || !has_any_data || is_still_open(path)
-        });
-        let lost = self.suspects.keys().next().cloned();
-
-        for (path, facts) in &before {
-            let has_lost_data = facts.bytes > 0 && !has_data(path);
-            if !has_lost_data {
-                continue;
-            }
-            let is_emptied = listing.contains_key(path) && !was_written;
-            let suspicion = if is_emptied {
-                Suspicion::Emptied
-            } else {
-                Suspicion::Possible
-            };
-            self.suspects.insert(path.clone(), suspicion);
-        }
-
-        if let Some(path) = lost {
-            return Err(LostFile::new(path, "has been deleted or emptied"));
-        }
-        match listing.iter().find(|(_, facts)| !facts.is_readable) {
-            Some((path, _)) => Err(LostFile::new(path, "cannot be read by its owner")),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Lists the files under `directory`. A directory that is missing counts as empty.
-fn list(directory: &Path) -> std::io::Result<Listing> {
-    let entries = match with_reserve(|| fs::read_dir(directory)) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Listing::new()),
-        Err(error) => return Err(error),
-    };
-    let mut listing = Listing::new();
-    for entry in entries.flatten() {
-        match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => listing.append(&mut list(&entry.path())?),
-            Ok(metadata) => {
-                listing.insert(entry.path(), Facts::of(&metadata));
-            }
-            // The application has just deleted the file.
-            Err(_) => {}
-        }
-    }
-    Ok(listing)
-}
-
-impl Facts {
-    fn of(metadata: &Metadata) -> Self {
-        #[cfg(unix)]
-        let is_readable = std::os::unix::fs::MetadataExt::mode(metadata) & 0o400 != 0;
-        #[cfg(not(unix))]
-        let is_readable = true;
+    pub(super) const fn new(files: Files) -> Self {
         Self {
-            bytes: metadata.len(),
-            modified: metadata.modified().ok(),
-            is_readable,
+            files,
+            was_suspect: AtomicBool::new(false),
+        }
+    }
+
+    /// Checks the directory. `has_synced` is whether the state has synced a commit. This function
+    /// blocks.
+    pub(super) fn check(&self, has_synced: bool) -> Result<(), LostFile> {
+        let directory = self.files.durable();
+        // The directory is incomplete, and may be empty, while a snapshot replaces the state.
+        let needs_data = || has_synced && self.files.is_complete().unwrap_or(false);
+        let problem = match may_have_data(&directory) {
+            Ok(false) if needs_data() => Some("has lost the data of all its files".to_owned()),
+            Ok(_) => None,
+            Err(error) if is_exhausted(&error) => None,
+            Err(error) => Some(format!("cannot be read: {error}")),
+        };
+
+        // A listing is not atomic, so only a problem that two checks find is reported.
+        let was_suspect = self.was_suspect.swap(problem.is_some(), Ordering::Relaxed);
+        match problem {
+            Some(problem) if was_suspect => Err(LostFile::new(directory, problem)),
+            _ => Ok(()),
         }
     }
 }
 
-/// Returns whether this process has a file open that was at `path` and has been deleted.
-fn is_still_open(path: &Path) -> bool {
-    // Linux shows the canonical path with a suffix.
-    let Some(canonical) = canonicalize_deleted(path) else {
-        return false;
-    };
-    let mut deleted = canonical.into_os_string();
-    deleted.push(" (deleted)");
-
-    let Ok(descriptors) = with_reserve(|| fs::read_dir("/proc/self/fd")) else {
-        return false;
-    };
-    descriptors
-        .flatten()
-        .filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
-        .any(|target| target.as_os_str() == deleted)
-}
-
-/// Returns the canonical path of a deleted file, whose directory may be gone too.
-fn canonicalize_deleted(path: &Path) -> Option<PathBuf> {
-    for ancestor in path.ancestors().skip(1) {
-        if let Ok(canonical) = ancestor.canonicalize()
-            && let Ok(rest) = path.strip_prefix(ancestor)
-        {
-            return Some(canonical.join(rest));
+/// Returns `false` only if every file under `directory` is known to be empty.
+fn may_have_data(directory: &Path) -> io::Result<bool> {
+    for entry in with_reserve(|| fs::read_dir(directory))? {
+        let entry = entry?;
+        let is_empty = match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => matches!(may_have_data(&entry.path()), Ok(false)),
+            Ok(metadata) => metadata.len() == 0,
+            // The application has just renamed or deleted the file.
+            Err(_) => false,
+        };
+        if !is_empty {
+            return Ok(true);
         }
     }
-    None
+    Ok(false)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the file that is lost after a directory has had each of these listings, and the last one twice.
-    fn lost_after(listings: &[&[(&str, u64)]], open: &str) -> Option<PathBuf> {
-        let facts = |bytes| Facts {
-            bytes,
-            modified: None,
-            is_readable: true,
+    #[test]
+    fn only_the_loss_of_all_synced_data_is_reported() {
+        let root = tempfile::tempdir().unwrap();
+        let files = Files::new(root.path().join("2"));
+        let directory = files.durable();
+        let check = DurableFiles::new(files.clone());
+        let is_lost = |has_synced| {
+            drop(check.check(has_synced));
+            check.check(has_synced).is_err()
         };
-        let mut history = History::default();
-        let results = listings.iter().chain(listings.last()).map(|files| {
-            let listing = files
-                .iter()
-                .map(|&(name, bytes)| (name.into(), facts(bytes)));
-            history.update(listing.collect(), |path| path == Path::new(open))
-        });
-        results.fold(None, |_, result| result.err().map(|lost| lost.path))
-    }
 
-    #[test]
-    fn compactions_and_checkpoints_are_no_loss() {
-        assert_eq!(lost_after(&[&[("1", 5), ("2", 5)], &[("2", 5)]], ""), None);
-        assert_eq!(
-            lost_after(
-                &[&[("db", 5), ("wal", 5)], &[("db", 9), ("wal", 0)]],
-                "wal-2"
-            ),
-            None
-        );
-        assert_eq!(lost_after(&[&[("db", 5)], &[], &[("db", 5)]], ""), None);
-        assert_eq!(lost_after(&[&[], &[]], ""), None);
-    }
+        files.reset_durable().unwrap();
+        assert!(!is_lost(true), "a snapshot is being loaded");
+        files.complete().unwrap();
+        assert!(!is_lost(false), "the first commits may be buffered");
 
-    #[test]
-    fn file_is_lost_if_it_is_still_open_or_was_the_last_or_was_emptied_alone() {
-        let lost = Some(PathBuf::from("db"));
-        assert_eq!(
-            lost_after(&[&[("db", 5), ("wal", 5)], &[("wal", 9)]], "db"),
-            lost
-        );
-        assert_eq!(
-            lost_after(&[&[("db", 5), ("lock", 0)], &[("lock", 0)]], ""),
-            lost
-        );
-        assert_eq!(
-            lost_after(&[&[("db", 5), ("wal", 5)], &[("db", 0), ("wal", 5)]], ""),
-            lost
-        );
+        fs::create_dir(directory.join("tables")).unwrap();
+        for name in ["tables/1", "journal", "temporary"] {
+            fs::write(directory.join(name), "data").unwrap();
+        }
+        assert!(!is_lost(true));
+        let _still_open = fs::File::open(directory.join("temporary")).unwrap();
+        fs::remove_file(directory.join("temporary")).unwrap();
+        fs::write(directory.join("journal"), "").unwrap();
+        assert!(!is_lost(true), "a database does both itself");
+
+        fs::remove_file(directory.join("tables/1")).unwrap();
+        assert_eq!(check.check(true), Ok(()), "one listing is no proof");
+        assert_eq!(check.check(true).unwrap_err().path, directory);
+        fs::remove_dir_all(&directory).unwrap();
+        assert!(is_lost(false));
     }
 }

@@ -196,16 +196,16 @@ async fn damage_every_kind(damages: &[Damage], nodes: &[u64]) {
     let paths = descendants(&root).into_iter();
     // The admin socket is neither a file nor a directory, and is created by each start.
     let paths = paths.filter(|path| path.is_file() || path.is_dir());
-    let kinds: BTreeSet<_> = paths.map(|path| kind_of(&path, &root)).collect();
+    let mut kinds: BTreeSet<_> = paths.map(|path| kind_of(&path, &root)).collect();
+    // Only the application knows which of its files it needs, so just their directory is checked.
+    kinds.retain(|kind| !kind.contains(".durable/"));
+    assert!(kinds.contains("state/N.durable"), "{kinds:?}");
     assert!(kinds.contains("raft/snapshots/N.snapshot"), "{kinds:?}");
     cluster.shutdown().await.unwrap();
 
     let cases = kinds
         .iter()
         .flat_map(|kind| damages.iter().map(move |&damage| (kind, damage)));
-    // SQLite maps this file into memory, so emptying it would kill the whole test process.
-    let cases =
-        cases.filter(|(kind, damage)| !(kind.ends_with("-shm") && matches!(damage, Damage::Empty)));
     let run = |(kind, damage): (&String, Damage)| {
         let kind = kind.clone();
         async move { damage_is_reported_or_harmless(&kind, damage, nodes).await }
