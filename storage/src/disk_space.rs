@@ -34,6 +34,11 @@ impl DiskSpace {
         Self { inodes, ..self }
     }
 
+    /// Returns whether the file system reports no size, as ramfs and some FUSE file systems do.
+    pub(crate) const fn is_unknown(self) -> bool {
+        self.total == 0 && self.free == 0
+    }
+
     /// Measures the file system that holds `path`.
     #[cfg(unix)]
     pub(crate) fn of_path(path: &Path) -> io::Result<Self> {
@@ -53,4 +58,18 @@ impl DiskSpace {
         let inodes = Usage::new(stats.f_files.saturating_sub(stats.f_favail), stats.f_files);
         Self::new(bytes(stats.f_bavail), bytes(stats.f_blocks)).with_inodes(inodes)
     }
+}
+
+/// Returns the ID of the file system that holds `path`, if it is known. This function blocks.
+#[cfg(unix)]
+pub(crate) fn device_of(path: &Path) -> Option<u64> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    Some(path.metadata().ok()?.dev())
+}
+
+/// Returns `None`, because the standard library has no ID of a volume on Windows.
+#[cfg(windows)]
+pub(crate) const fn device_of(_path: &Path) -> Option<u64> {
+    None
 }

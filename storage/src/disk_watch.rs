@@ -6,7 +6,7 @@ use std::fmt::{self, Debug};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::copies::AllCopies;
+use crate::disk_space::device_of;
 use crate::limits::{
     FILL_RATE_MAX, RESERVE_BYTES, RESERVE_INODES, SAVED_STATES_DIVISOR, SPACE_INTERVAL_MAX,
     SPACE_INTERVAL_MIN,
@@ -53,6 +54,10 @@ struct Shared {
     restart_checks: RestartChecks,
     meters: Meters,
     copies: AllCopies,
+    /// The watches of the other disks that hold parts of the same data.
+    others: Mutex<Vec<DiskWatch>>,
+    /// The one of them that holds the snapshots, unless this disk does.
+    snapshot_disk: OnceLock<DiskWatch>,
     state: Mutex<State>,
 }
 
@@ -63,6 +68,10 @@ impl Shared {
         // not missed.
         let buffered: u64 = lock(&self.buffers).iter().map(|bytes| bytes()).sum();
         let space = (self.measure)()?;
+        if space.is_unknown() {
+            let reason = "the file system reports no size";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+        }
         Ok(DiskSpace {
             free: space.free.saturating_sub(buffered),
             ..space
@@ -223,6 +232,8 @@ impl DiskWatch {
             restart_checks: RestartChecks::default(),
             meters: Meters::default(),
             copies: AllCopies::default(),
+            others: Mutex::default(),
+            snapshot_disk: OnceLock::new(),
             state: Mutex::default(),
         }))
     }
@@ -230,6 +241,44 @@ impl DiskWatch {
     /// Returns the directory that is being watched.
     pub fn path(&self) -> &Path {
         &self.0.path
+    }
+
+    /// Returns the watch of the disk that holds `directory`, which may be a link or a mount point. A
+    /// watch is added to [`others`](Self::others) if that disk is new. This method blocks, and is for
+    /// Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn include(&self, directory: &Path) -> Self {
+        let device = device_of(directory);
+        let holds_directory = |disk: &Self| device_of(disk.path()) == device;
+        if device.is_none() || holds_directory(self) {
+            return self.clone();
+        }
+        let mut others = lock(&self.0.others);
+        if let Some(known) = others.iter().find(|disk| holds_directory(disk)) {
+            return known.clone();
+        }
+        let added = Self::new(directory);
+        others.push(added.clone());
+        added
+    }
+
+    /// Returns the watches of the other disks that hold parts of the same data. This method is for
+    /// Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn others(&self) -> Vec<Self> {
+        lock(&self.0.others).clone()
+    }
+
+    /// Records that the snapshots are written to `disk`.
+    pub(crate) fn set_snapshot_disk(&self, disk: Self) {
+        if !disk.is(self) {
+            self.0.snapshot_disk.get_or_init(|| disk);
+        }
+    }
+
+    /// Returns the watch of the disk whose space the snapshots use.
+    pub(crate) fn snapshot_disk(&self) -> &Self {
+        self.0.snapshot_disk.get().unwrap_or(self)
     }
 
     /// Returns the errors of the [state machines](crate::Machine) that cannot write a snapshot to
@@ -265,7 +314,8 @@ impl DiskWatch {
     /// The result is an estimate from the latest [update](Self::update). Copies that are running do
     /// not count as used space, because their files are deleted afterwards.
     pub fn missing_for_copies(&self) -> BTreeMap<GroupId, u64> {
-        let Some(mut level) = self.level() else {
+        let disk = self.snapshot_disk();
+        let Some(mut level) = disk.level() else {
             return BTreeMap::new();
         };
         for copy in self.copies() {
@@ -293,7 +343,7 @@ impl DiskWatch {
 
         let mut missing = BTreeMap::new();
         for need in needs {
-            let margin = self.margin_for(need.is_durable);
+            let margin = disk.margin_for(need.is_durable);
             let bytes = level.missing_for(need.bytes, need.bytes, margin);
             if bytes > 0 {
                 missing.insert(need.group, bytes);
@@ -302,23 +352,23 @@ impl DiskWatch {
         missing
     }
 
-    /// Estimates the memory in bytes that the snapshots of the [state machines](crate::Machine) on this disk
-    /// need while they are written. States with files of their own do not count.
+    /// Returns the memory in bytes that the [state machines](crate::Machine) on this disk need while
+    /// their snapshots are written, if they are as large as their latest ones. States with files of
+    /// their own do not count.
     #[doc(hidden)]
-    pub fn memory_for_snapshots(&self) -> u64 {
+    pub fn memory_while_saving(&self) -> u64 {
         let mut largest = 0;
         let mut total = 0;
         self.0.copies.for_each(&mut |_, copies| {
             let size = copies.size();
             if size.is_in_memory {
-                let expected = size.bytes.saturating_add(size.growth);
-                largest = expected.max(largest);
-                total += expected;
+                largest = size.bytes.max(largest);
+                total += size.bytes;
             }
         });
         let saved_concurrently = largest.max(total / SAVED_STATES_DIVISOR);
         // Saving a state usually takes two more copies of it.
-        saved_concurrently.saturating_mul(2)
+        total.saturating_add(saved_concurrently.saturating_mul(2))
     }
 
     /// Returns the margin for the snapshot of a state.
@@ -629,6 +679,44 @@ mod tests {
                 (is_low, false),
                 "{free} of {limit}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn disk_without_a_size_refuses_nothing() {
+        let disk = DiskWatch::measured_by("data", || Ok(DiskSpace::new(0, 0)));
+        disk.update(Some(1 << 30)).await.unwrap_err();
+        assert!(!disk.is_low() && disk.level().is_none());
+        let mut claim = disk.claim(1 << 30).await.unwrap();
+        assert!(claim.extend(1 << 30, 1));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn each_other_file_system_gets_one_watch() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DiskWatch::new(directory.path());
+        let link = directory.path().join("link");
+        std::os::unix::fs::symlink("/proc", &link).unwrap();
+        assert!(disk.include(directory.path()).is(&disk));
+        assert!(disk.include(&directory.path().join("missing")).is(&disk));
+        let other = disk.include(&link);
+        assert!(other.path() == link && disk.include(Path::new("/proc")).is(&other));
+        assert_eq!(disk.others().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn room_for_a_copy_is_that_of_the_disk_with_the_snapshots() {
+        let (log, _) = disk(0);
+        let (snapshots, free) = disk(2_400);
+        log.set_snapshot_disk(snapshots.clone());
+        log.update(None).await.unwrap();
+        let copies = log.all_copies().add(GroupId::new(7));
+        copies.size().set_loaded(500);
+        for (bytes, is_missing) in [(2_400, false), (100, true)] {
+            free.store(bytes, Ordering::Relaxed);
+            snapshots.update(None).await.unwrap();
+            assert_eq!(!log.missing_for_copies().is_empty(), is_missing);
         }
     }
 

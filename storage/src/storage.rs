@@ -58,6 +58,8 @@ impl Storage {
             holder: "a storage that has not been closed".to_owned(),
         })?;
 
+        log.disk().set_snapshot_disk(log.disk().include(&path));
+
         // The parent is held open, so that a deleted snapshot directory can be created again.
         let parent = Anchor::open(directory.as_ref()).map_err(failed("open"))?;
         let storage = Self::new(

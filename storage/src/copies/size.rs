@@ -18,9 +18,6 @@ pub(crate) struct StateSize {
     pub(crate) is_durable: bool,
     /// Whether the state is kept in memory, and is copied there while it is saved.
     pub(crate) is_in_memory: bool,
-    /// The number of bytes by which the next snapshot is expected to exceed the latest one, unless the state
-    /// is durable.
-    pub(crate) growth: u64,
     /// The latest known size of a durable state's snapshot.
     sample: Option<Sample>,
     /// The time before which the state is not measured again.
@@ -54,10 +51,6 @@ impl StateSize {
             });
             return;
         }
-        // The interval between snapshots is proportional to the state's size, so the growth per
-        // interval is too. Expect twice the last growth, but at most a doubling of the state.
-        let grown = snapshot.saturating_sub(self.bytes);
-        self.growth = snapshot.min(grown.saturating_mul(2));
         self.bytes = snapshot;
     }
 
@@ -141,16 +134,6 @@ mod tests {
             size.set_files(files);
             assert_eq!(size.of_snapshot(), expected);
         }
-    }
-
-    #[test]
-    fn state_is_expected_to_grow_as_it_has_until_it_stops() {
-        let mut size = StateSize::default();
-        let growths = [64, 128, 140, 140, 10].map(|snapshot| {
-            size.set_written(snapshot);
-            size.growth
-        });
-        assert_eq!(growths, [64, 128, 24, 0, 0]);
     }
 
     #[test]

@@ -394,7 +394,7 @@ impl Snapshots {
 
     /// Starts a new snapshot of `bytes` bytes.
     pub(crate) async fn draft(&self, bytes: u64) -> io::Result<Draft> {
-        let watch = &self.directory.watch;
+        let watch = self.directory.watch.snapshot_disk();
         let margin = watch.margin_for(self.copies.size().is_durable);
         let claim = watch
             .claim_leaving(margin, bytes)
@@ -409,7 +409,8 @@ impl Snapshots {
     /// made the state smaller. Such snapshots are written one at a time, so that they do not
     /// compete for the remaining space.
     pub(crate) async fn growing_draft(&self, bytes: u64) -> io::Result<Draft> {
-        if let Some(claim) = self.directory.watch.claim(bytes).await {
+        let watch = self.directory.watch.snapshot_disk();
+        if let Some(claim) = watch.claim(bytes).await {
             return self.create(claim, None).await;
         }
 
@@ -417,7 +418,7 @@ impl Snapshots {
             .lock_owned()
             .await;
         // The claim starts empty, and the writer extends it block by block.
-        let Some(claim) = self.directory.watch.claim(0).await else {
+        let Some(claim) = watch.claim(0).await else {
             return Err(no_room(0, None));
         };
         self.create(claim, Some(turn)).await

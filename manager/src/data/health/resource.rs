@@ -10,8 +10,9 @@ use super::Usage;
 pub enum Resource {
     /// The inodes of the node's fullest disk. The node warns at 90 % of them.
     Inodes,
-    /// The memory in bytes that the process needs, including that for its next snapshots. The limit is that
-    /// of its control group or its machine, and is known only on Linux. The node warns at 75 % of it.
+    /// The memory in bytes that the process uses, or that it needs while it writes its snapshots if that is
+    /// more. The limit is that of its control group or its machine, and is known only on Linux. The node
+    /// warns at 90 % of it.
     Memory,
     /// The file descriptors of the process, which are counted only on Linux. The node warns at 80 % of the
     /// soft limit.
@@ -36,8 +37,7 @@ impl Resource {
     /// active.
     pub(crate) fn is_low(self, usage: Usage, was_low: bool) -> bool {
         let level = match self {
-            Self::Inodes => 90,
-            Self::Memory => 75,
+            Self::Inodes | Self::Memory => 90,
             Self::Descriptors => 80,
         };
         let percent = if was_low {
@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn warning_begins_at_its_level_and_ends_somewhat_below() {
         let is_low = |used, was_low| Resource::Memory.is_low(Usage::new(used, 100), was_low);
-        assert_eq!([is_low(74, false), is_low(75, false)], [false, true]);
-        assert_eq!([is_low(72, true), is_low(71, true)], [true, false]);
+        assert_eq!([is_low(89, false), is_low(90, false)], [false, true]);
+        assert_eq!([is_low(87, true), is_low(86, true)], [true, false]);
         assert!(!Resource::Inodes.is_low(Usage::new(1, u64::MAX), false));
     }
 }

@@ -27,7 +27,7 @@ impl Shortages {
     /// Records the `usage` of a resource, which is `None` if it or its limit is unknown.
     fn update(&mut self, resource: Resource, usage: Option<Usage>) {
         let was_low = self.low.remove(&resource).is_some();
-        let Some(usage) = usage else {
+        let Some(usage) = usage.filter(|usage| usage.limit > 0) else {
             return;
         };
         let labels = [("resource", resource.label())];
@@ -84,21 +84,55 @@ fn record_process(
     descriptors: Option<Usage>,
 ) {
     let disks = lock(&monitor.state).disks.clone();
-    let for_snapshots: u64 = disks.iter().map(DiskWatch::memory_for_snapshots).sum();
+    let while_saving: u64 = disks.iter().map(DiskWatch::memory_while_saving).sum();
 
     let mut state = lock(&monitor.state);
     let limit = state.shortages.memory_limit.or(limit);
     let memory = match (used, limit) {
-        (Some(used), Some(limit)) => {
-            // Cap the estimate at twice the used memory. A snapshot needs two more copies of a
-            // state, and a state cannot be larger than the process.
-            let copies_max = used.saturating_mul(2);
-            let copies = for_snapshots.min(copies_max);
-            let needed = used.saturating_add(copies);
-            Some(Usage::new(needed, limit))
-        }
+        (Some(used), Some(limit)) => Some(Usage::new(memory_needed(used, while_saving), limit)),
         _ => None,
     };
     state.shortages.update(Resource::Memory, memory);
     state.shortages.update(Resource::Descriptors, descriptors);
+}
+
+/// Returns the memory that a process needs if it has `used` bytes, and its states need `while_saving`
+/// bytes during their snapshots.
+///
+/// The two are not added, because `used` includes a snapshot that is being written, and the memory
+/// that the allocator has kept from earlier ones.
+fn memory_needed(used: u64, while_saving: u64) -> u64 {
+    // A snapshot needs two more copies of a state, and a state cannot be larger than the process.
+    while_saving.clamp(used, used.saturating_mul(3))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn warns(usage: Usage) -> bool {
+        let mut shortages = Shortages::default();
+        shortages.update(Resource::Memory, Some(usage));
+        shortages.reasons().next().is_some()
+    }
+
+    #[test]
+    fn memory_warning_needs_a_process_or_a_next_snapshot_near_the_limit() {
+        let warns_at = |used, state, limit| {
+            let needed = memory_needed(used * MIB, 3 * state * MIB);
+            warns(Usage::new(needed, limit * MIB))
+        };
+        // These nodes have the memory that the manual advises, and are writing a snapshot.
+        assert!(!warns_at(320, 48, 443));
+        assert!(!warns_at(3_200, 1_000, 4_000));
+        assert!(warns_at(1_100, 1_000, 3_000), "no snapshot would fit");
+        assert!(warns_at(400, 0, 443));
+    }
+
+    #[test]
+    fn limit_of_zero_is_unknown() {
+        assert!(!warns(Usage::new(1, 0)));
+    }
 }

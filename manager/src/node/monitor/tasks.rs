@@ -63,11 +63,15 @@ fn probe(monitor: &Monitor, peer: u64) -> impl Future<Output = (u64, Option<Resp
     }
 }
 
-/// Includes `disk` in the health report, and starts measuring its free space.
+/// Includes `disk` and the other disks with parts of its data in the health report, and starts
+/// measuring their free space.
 pub(crate) fn watch_disk(monitor: &Arc<Monitor>, disk: &DiskWatch) {
     if monitor.add_disk(disk) {
         let task = measure_space(Arc::downgrade(monitor), disk.clone());
         monitor.local().watcher.spawn(task);
+    }
+    for other in disk.others() {
+        watch_disk(monitor, &other);
     }
 }
 
