@@ -13,7 +13,7 @@ use super::lifecycle::Cluster;
 use super::plan::{CREATED, FAMILY, REPLICAS, RETIRED};
 use crate::disk::Storage;
 use crate::kv::Version;
-use crate::ledger::{AnyShard, InMemory, OnDisk, OnDiskSettings};
+use crate::ledger::{AnyShard, InMemory, Incompatible, OnDisk, OnDiskSettings};
 
 /// A shard that runs on a node.
 #[derive(Clone)]
@@ -31,6 +31,13 @@ impl fmt::Debug for ApiShard {
 }
 
 impl Cluster {
+    /// Sets whether the node `id` next starts with a faulty build, which cannot load the shards.
+    pub fn set_faulty(&mut self, id: u64, cannot_load: bool) {
+        if let Some(state) = self.states.get_mut(&id) {
+            state.cannot_load = cannot_load;
+        }
+    }
+
     /// Returns the settings with which the node `id` starts on `storage`.
     pub(super) fn builder(&self, id: u64, storage: &Storage) -> NodeBuilder {
         let (spec, features, version) =
@@ -43,10 +50,12 @@ impl Cluster {
             .release(version.number())
             .session_limits(features.session_limits())
             .remember_requests(retention, bytes_max);
+        let cannot_load = self.states.get(&id).is_some_and(|state| state.cannot_load);
         let settings = OnDiskSettings {
             files: storage.states.clone(),
             power: storage.power.clone(),
             version,
+            cannot_load,
             streams_digests: features.durability == Durability::Everywhere,
         };
         let other = if version == Version::One {
@@ -59,6 +68,7 @@ impl Cluster {
         for (name, count) in other.into_iter().chain([(FAMILY, count)]) {
             builder = match (features.is_durable(id), version) {
                 (true, _) => builder.durable_shards::<OnDisk>(name, count, settings.clone()),
+                (false, _) if cannot_load => builder.shards::<Incompatible>(name, count),
                 (false, Version::One) => builder.shards::<InMemory<false>>(name, count),
                 (false, Version::Two) => builder.shards::<InMemory<true>>(name, count),
             };

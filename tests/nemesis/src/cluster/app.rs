@@ -73,6 +73,8 @@ pub struct App {
     pub(super) raft: Arc<Config>,
     /// The release of the application.
     pub version: Version,
+    /// Whether that release is a faulty build, which cannot load the shards.
+    pub cannot_load: bool,
     /// Whether the meta group's log hides its committed log ID.
     pub(super) hides_committed: bool,
 }

@@ -126,6 +126,7 @@ impl Cluster {
             storage,
             raft: Arc::new(state.preset().raft()),
             version: state.version,
+            cannot_load: state.cannot_load,
             hides_committed: self.rng.random_ratio(3, 4),
         };
         let builder = self.plan.uses_api.then(|| self.builder(id, &app.storage));

@@ -96,6 +96,8 @@ pub(super) struct NodeState {
     pub(super) preset: Preset,
     /// The application release for the next start.
     pub(super) version: Version,
+    /// Whether that release is a faulty build.
+    pub(super) cannot_load: bool,
     /// The protocol versions for the next start.
     pub(super) protocol: Protocol,
     /// Whether the node joins the managed cluster at its next start.

@@ -23,6 +23,8 @@ pub struct OnDiskSettings {
     pub power: Power,
     /// The release that the node runs.
     pub version: Version,
+    /// Whether that release is faulty, and cannot open the files.
+    pub cannot_load: bool,
     /// Whether digests cover the saved bytes. They then differ from those of a state in memory.
     pub streams_digests: bool,
 }
@@ -109,6 +111,9 @@ impl DurableStateMachine for OnDisk {
     type Settings = OnDiskSettings;
 
     fn open(directory: &Path, settings: &OnDiskSettings) -> io::Result<Self> {
+        if settings.cannot_load {
+            return Err(io::Error::other("the files have an unknown schema"));
+        }
         let file = settings.files.open(directory, &settings.power)?;
         let (ledger, bookmarks) = file.read();
         Ok(Self {

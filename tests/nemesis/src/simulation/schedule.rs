@@ -111,6 +111,8 @@ pub enum Step {
     RestartLeader(u32, Tail),
     /// Shuts a node down gracefully and sets the application release for its next start.
     Install(u64, Version),
+    /// Shuts a node down gracefully and gives it a build of release 2 that cannot load the shards.
+    InstallFaulty(u64),
     /// Holds the switch to a new release back, through this node's manager.
     HoldRelease(u64),
     /// Switches the cluster to this node's release.

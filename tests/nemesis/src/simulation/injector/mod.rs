@@ -206,6 +206,13 @@ impl Injector {
             Step::Install(node, version) => {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Version(version));
+                self.cluster.set_faulty(node, false);
+            }
+            Step::InstallFaulty(node) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.prepare(node, Next::Version(Version::Two));
+                self.cluster.set_faulty(node, true);
+                self.repairs.count("faulty releases");
             }
             Step::HoldRelease(node) => self.hold_release(node),
             Step::ActivateRelease(node) => self.activate_release(node),

@@ -28,7 +28,7 @@ pub(super) struct Releases {
     is_held: Arc<AtomicBool>,
     /// Whether the operator has ever asked for the switch.
     is_requested: bool,
-    /// The nodes that have ever run release 2.
+    /// The nodes that have ever run a working build of release 2.
     upgraded: BTreeSet<u64>,
     /// When each node first reported the switch.
     switched: BTreeMap<u64, Instant>,
@@ -150,7 +150,9 @@ impl Injector {
         let (releases, mut problems, mut locked_out) = (&mut self.releases, Vec::new(), Vec::new());
         for node in self.cluster.nodes() {
             let (id, is_old) = (node.id, node.version == Version::One);
-            releases.upgraded.extend((!is_old).then_some(id));
+            if !is_old && !node.cannot_load {
+                releases.upgraded.insert(id);
+            }
             let first = releases.switched.values().min().copied();
             if is_old && first.is_some_and(|it| it.max(node.started).elapsed() > REACTION) {
                 locked_out.push(id);
@@ -160,6 +162,11 @@ impl Injector {
                 let has_fallen = releases.switched.contains_key(&id);
                 problems.extend(has_fallen.then(|| format!("the release on node {id} has fallen")));
                 continue;
+            }
+            if node.cannot_load {
+                problems.push(format!(
+                    "node {id} has switched to a release that cannot load"
+                ));
             }
             let since = *releases.switched.entry(id).or_insert_with(Instant::now);
             let is_running = api.stopped().now_or_never().is_none();
