@@ -9,10 +9,10 @@ use sysinfo::System;
 
 use super::error::LogStoreError;
 
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// The name of the file that describes the process holding the lock. It is separate from the lock
 /// file, because on some systems other processes cannot read a locked file.
-const HOLDER: &str = "holder";
+pub(super) const HOLDER: &str = "holder";
 /// The number of characters of that description that an error message shows.
 const HOLDER_CHARS_MAX: usize = 200;
 

@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use super::error::LogStoreError;
 use super::limits::PRESENCE_INTERVAL;
+use super::lock::{HOLDER, LOCK};
 use super::segment::{Segment, name};
 use super::shared::{Shared, lock};
+use super::watermark::WATERMARK;
 use crate::DiskWatch;
 use crate::disk::{Anchor, Disk, Location};
 use crate::limits::RESTART_CHECK_INTERVAL;
@@ -247,12 +249,12 @@ fn check_contents(disk: &dyn Disk, shared: &Shared) -> Result<(), LostFile> {
     }
 
     check_access(&disk.path(""))?;
-    for name in disk.names().unwrap_or_default() {
-        let path = disk.path(&name);
-        // Other entries, such as `lost+found`, do not belong to the store.
-        if path.is_file() {
-            check_access(&path)?;
-        }
+    // A start reads no other file, so those of other programs do not matter.
+    for name in [LOCK, HOLDER, WATERMARK] {
+        check_access(&disk.path(name))?;
+    }
+    for &number in segments.keys() {
+        check_access(&disk.path(&name(number)))?;
     }
     Ok(())
 }

@@ -140,6 +140,21 @@ async fn shortened_segment_is_reported_even_after_later_writes_have_filled_it_up
     }
 }
 
+/// Not even the superuser can open this file of the kernel for writing.
+#[cfg(target_os = "linux")]
+#[test]
+fn unwritable_file_is_reported_only_if_a_start_needs_it() {
+    let (root, store, _) = open();
+    let checks = store.disk().restart_checks();
+    for (name, losses) in [("CACHEDIR.TAG", 0), ("holder", 1)] {
+        let path = root.path().join(LOG).join(name);
+        drop(fs::remove_file(&path));
+        symlink("/proc/sys/kernel/ostype", path).unwrap();
+        checks.run();
+        assert_eq!(checks.losses().len(), losses, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn deleted_segment_is_reported_until_it_can_be_written_again() {
     let (root, store, mut presence) = open();
