@@ -268,7 +268,8 @@ impl CertificateRefusal {
                  least 2048 bits"
             }
             Self::UnsupportedSignature { .. } => {
-                "have the CA sign with SHA-256 or SHA-384, and with a key of P-256, P-384 or RSA"
+                "have the CA sign with SHA-256 or SHA-384, using P-256, P-384, RSA, or RSA-PSS with \
+                 a salt as long as the hash"
             }
             Self::Other { .. } => "issue it again from a CA with a simpler chain",
         }
@@ -328,6 +329,9 @@ impl From<webpki::Error> for CertificateRefusal {
             E::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
             | E::UnsupportedCrlSignatureAlgorithmForPublicKeyContext(_)
             | E::CertDistrusted => Self::WeakOrUnknownKey,
+            E::UnsupportedCertVersion => malformed(
+                "it has no extensions (version 1), so it lacks the URI name and the usages",
+            ),
             error @ (E::BadDer
             | E::BadDerTime
             | E::ExtensionValueInvalid
@@ -339,7 +343,6 @@ impl From<webpki::Error> for CertificateRefusal {
             | E::MalformedNameConstraint
             | E::SignatureAlgorithmMismatch
             | E::TrailingData(_)
-            | E::UnsupportedCertVersion
             | E::UnsupportedCriticalExtension) => Self::BadEncoding {
                 detail: error.to_string(),
             },

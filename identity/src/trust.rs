@@ -386,7 +386,10 @@ pub enum InvalidTrust {
         fault: AuthorityFault,
     },
     /// The CRL data is not empty, but contains no PEM CRL.
-    #[error("the CRL input contains no PEM CRL; omit it if revocation is not used")]
+    #[error(
+        "the CRL input contains no PEM CRL (BEGIN X509 CRL); convert another format with openssl, \
+         or omit it if revocation is not used"
+    )]
     NoCrl,
     /// The CRL data is not valid PEM.
     #[error("the CRL input is not valid PEM: {detail}")]

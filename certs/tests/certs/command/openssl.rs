@@ -198,3 +198,15 @@ fn renewal_is_due_before_the_intermediate_expires() {
     let end = renewal["not_after"].as_str().unwrap();
     assert!(dir.ok("doctor node").contains(end));
 }
+
+#[test]
+fn file_that_is_no_node_certificate_is_explained() {
+    let Some(dir) = with_root() else { return };
+    let options = "-CA root.crt -CAkey root.key -addext extendedKeyUsage=serverAuth,clientAuth";
+    certify(&dir, "node/tls", options).unwrap();
+    assert_doctor_finds(&dir, "exactly one URI name");
+
+    let export = "pkcs12 -export -in root.crt -inkey root.key -passout pass: -out node/tls.crt";
+    assert_eq!(openssl(&dir, export).unwrap().exit, Some(0));
+    assert_doctor_finds(&dir, "PKCS#12");
+}

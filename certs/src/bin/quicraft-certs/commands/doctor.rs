@@ -31,7 +31,7 @@ const CA_NOTICE: u64 = 180 * DAY;
 const NEW_CHAIN: &str = "renew the intermediate CA, then install a certificate with the new chain";
 
 /// The fix for files that `quicraft-certs` cannot produce, because they come from another PKI.
-const ASK_ISSUER: &str = "get new files from the CA that issued them";
+const ASK_ISSUER: &str = "correct the files, or get new ones from their CA";
 
 /// Check a node's certificate directory and suggest fixes. Exits with 1 if the node would not start
 #[derive(Debug, Args)]
@@ -72,13 +72,7 @@ impl Doctor {
         inspection.check_crls(&mut findings);
         inspection.check_clock(&mut findings);
         if nodes.is_empty() {
-            findings.error(
-                "the directory contains no node certificate (node-N.crt)",
-                format!(
-                    "quicraft-certs node issue --cluster NAME --id N --ca DIR --ca-key FILE --out {}",
-                    self.folder.display()
-                ),
-            );
+            self.explain_missing_node(&mut findings);
         }
         for node in &nodes {
             inspection.check_node(*node, &mut findings, &mut report);
@@ -121,10 +115,28 @@ impl Doctor {
         }
 
         let mut nodes: BTreeSet<NodeId> = names.iter().filter_map(|name| node_of(name)).collect();
-        if let Some(node) = node_in(&self.folder.join(SECRET_FILE)) {
+        if let Ok(node) = node_in(&self.folder.join(SECRET_FILE)) {
             nodes.insert(node);
         }
         nodes
+    }
+
+    /// Reports that the directory has no node certificate, or why its `tls.crt` is not one.
+    fn explain_missing_node(&self, findings: &mut Findings) {
+        let secret = self.folder.join(SECRET_FILE);
+        if secret.exists()
+            && let Err(failure) = node_in(&secret)
+        {
+            findings.error(failure.to_string(), ASK_ISSUER);
+            return;
+        }
+        findings.error(
+            "the directory contains no node certificate (node-N.crt)",
+            format!(
+                "quicraft-certs node issue --cluster NAME --id N --ca DIR --ca-key FILE --out {}",
+                self.folder.display()
+            ),
+        );
     }
 }
 
@@ -149,9 +161,12 @@ fn node_of(name: &str) -> Option<NodeId> {
 }
 
 /// Returns the ID of the node whose certificate is in the file at `path`.
-fn node_in(path: &Path) -> Option<NodeId> {
-    let certificate = PeerCertificate::from_chain(&certificates(path).ok()?).ok()?;
-    Some(certificate.identity().node())
+fn node_in(path: &Path) -> Result<NodeId, Failure> {
+    let certificate = PeerCertificate::from_chain(&certificates(path)?).map_err(|refusal| {
+        let what = format!("is not a node's certificate: {}", in_words(&refusal));
+        Failure::at(refusal.label(), path, what)
+    })?;
+    Ok(certificate.identity().node())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -545,7 +560,7 @@ impl<'a> Inspection<'a> {
 
     fn renew(&self, node: NodeId) -> String {
         if self.has_other_pki() {
-            return ASK_ISSUER.to_owned();
+            return "get a new certificate from its CA".to_owned();
         }
         format!(
             "quicraft-certs renew --cert {} --ca DIR --ca-key FILE --overwrite",
