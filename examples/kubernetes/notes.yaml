@@ -83,7 +83,17 @@ spec:
             - -c
             - |
               trap 'exit 1' TERM
+              umask 077
+              mkdir -p "/tls/$HOSTNAME"
+              copy_credentials() {
+                  for file in crl.pem ca.crt tls.crt tls.key; do
+                      text=$(cat "/secrets/$HOSTNAME/$file" 2> /dev/null) || continue
+                      [ "$text" != "$(cat "/tls/$HOSTNAME/$file" 2> /dev/null)" ] || continue
+                      printf '%s\n' "$text" > /tls/new && mv /tls/new "/tls/$HOSTNAME/$file"
+                  done
+              }
               while :; do
+                  copy_credentials
                   if [ -e /members/stopped ]; then
                       reason="the cluster is stopped; run: operate notes start"
                   elif [ ! -e "/members/$HOSTNAME" ]; then
@@ -107,6 +117,7 @@ spec:
           env:
             - { name: QUICRAFT_DATA, value: /data }
             - { name: TMPDIR, value: /scratch }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
           resources:
             limits:
               memory: 2Gi
@@ -116,8 +127,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: scratch, mountPath: /scratch }
-            - { name: tls, mountPath: /tls, readOnly: true }
             - { name: members, mountPath: /members, readOnly: true }
+            - { name: tls, mountPath: /tls }
+            - { name: secrets, mountPath: /secrets, readOnly: true }
       containers:
         - name: notes
           command:
@@ -131,9 +143,10 @@ spec:
               for file in /members/notes-*; do
                   MEMBERS="${MEMBERS:+$MEMBERS }$(cat "$file")=${file##*/}.notes-nodes:7000"
               done
-              export NODE_ID CREDENTIALS MEMBERS
+              case $POD_IP in *:*) ANY_ADDRESS='[::]' ;; *) ANY_ADDRESS=0.0.0.0 ;; esac
+              export NODE_ID CREDENTIALS MEMBERS ANY_ADDRESS
               exec notes --data /data --credentials "$CREDENTIALS" --secret --replicas 3 \
-                  --http 0.0.0.0:8080 --admin-http 0.0.0.0:8081 $(printf ' --member %s' $MEMBERS) "$@"
+                  --http "$ANY_ADDRESS:8080" --admin-http "$ANY_ADDRESS:8081" $(printf ' --member %s' $MEMBERS) "$@"
           image: "notes:0.1"
           imagePullPolicy: IfNotPresent
           securityContext:
@@ -144,6 +157,7 @@ spec:
           env:
             - { name: QUICRAFT_DATA, value: /data }
             - { name: TMPDIR, value: /scratch }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
           resources:
             limits:
               memory: 2Gi
@@ -153,8 +167,8 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: scratch, mountPath: /scratch }
-            - { name: tls, mountPath: /tls, readOnly: true }
             - { name: members, mountPath: /members, readOnly: true }
+            - { name: tls, mountPath: /tls, readOnly: true }
           ports:
             - { name: raft, containerPort: 7000, protocol: UDP }
             - { name: http, containerPort: 8080 }
@@ -203,14 +217,51 @@ spec:
                     done
                     # Clients keep arriving until every machine has updated the Service.
                     sleep 5
+        # Passes renewed certificates and CRLs on to the program. A mount with a subPath would never be updated.
+        - name: notes-credentials
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 0' TERM
+              umask 077
+              mkdir -p "/tls/$HOSTNAME"
+              copy_credentials() {
+                  for file in crl.pem ca.crt tls.crt tls.key; do
+                      text=$(cat "/secrets/$HOSTNAME/$file" 2> /dev/null) || continue
+                      [ "$text" != "$(cat "/tls/$HOSTNAME/$file" 2> /dev/null)" ] || continue
+                      printf '%s\n' "$text" > /tls/new && mv /tls/new "/tls/$HOSTNAME/$file"
+                  done
+              }
+              while :; do
+                  copy_credentials
+                  sleep 5 &
+                  wait
+              done
+          image: "notes:0.1"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests: { cpu: 50m, memory: 32Mi }
+            limits: { cpu: 50m, memory: 32Mi }
+          volumeMounts:
+            - { name: tls, mountPath: /tls }
+            - { name: secrets, mountPath: /secrets, readOnly: true }
       volumes:
         - name: scratch
           emptyDir: {}
         - name: members
           configMap:
             name: notes-members
-        # A StatefulSet mounts the same volumes in all pods, so each pod can read every node's key.
         - name: tls
+          emptyDir: { medium: Memory }
+        # A StatefulSet has the same volumes in all pods, so this one has every node's key. The program's
+        # container does not mount it.
+        - name: secrets
           projected:
             defaultMode: 0440
             sources:

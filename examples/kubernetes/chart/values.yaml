@@ -3,8 +3,8 @@
 # letters, digits and hyphens.
 name: ""
 
-# The image needs the program, the `quicraft` command, `sh`, `cat` and `sleep`. Scheduled backups
-# also need `date` and `rm`.
+# The image needs the program, the `quicraft` command, `sh`, `cat`, `mkdir`, `mv` and `sleep`. Scheduled
+# backups also need `date` and `rm`.
 image: notes:0.1
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -15,9 +15,10 @@ imagePullSecrets: []
 #   NODE_ID      the ID of this node
 #   MEMBERS      ID=HOST:PORT for each member, including this node, separated by spaces
 #   CREDENTIALS  the directory with ca.crt, tls.crt, tls.key and possibly crl.pem
+#   ANY_ADDRESS  the address to listen on: 0.0.0.0, or [::] if the pod's first address is IPv6
 command: |
   exec notes --data /data --credentials "$CREDENTIALS" --secret --replicas 3 \
-      --http 0.0.0.0:8080 --admin-http 0.0.0.0:8081 $(printf ' --member %s' $MEMBERS) "$@"
+      --http "$ANY_ADDRESS:8080" --admin-http "$ANY_ADDRESS:8081" $(printf ' --member %s' $MEMBERS) "$@"
 # Further environment variables, in the format of a container's `env`.
 env: []
 
@@ -70,6 +71,9 @@ storage:
 
 # The user and group ID of the program.
 user: 10001
+# The SELinux context of all pods. Where SELinux is enforcing and gives each pod a level of its own, scheduled
+# backups need a fixed one to reach their node, such as {level: "s0:c123,c456"}.
+seLinuxOptions: {}
 
 # How long a pod whose drain is refused keeps voting before Kubernetes stops it anyway.
 terminationGracePeriodSeconds: 300

@@ -22,6 +22,17 @@ spec:
     requests:
       storage: {{ .Values.backup.size }}
 ---
+{{- $bindingPod := include "quicraft.bindingPod" . }}
+# Most storage classes bind a claim only once a pod uses it, and `helm --wait` cannot wait for the first backup.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a job cannot change, so other settings need another job.
+  name: {{ $name }}-bind-{{ $bindingPod | sha256sum | trunc 8 }}
+spec:
+  template:
+    spec: {{- $bindingPod | nindent 6 }}
+---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -40,26 +51,26 @@ spec:
           restartPolicy: Never
           {{- include "quicraft.pod" . | nindent 10 }}
           # Only the socket in a node's data directory serves backups, so the job runs on that node's machine.
-          affinity:
-            podAffinity:
-              requiredDuringSchedulingIgnoredDuringExecution:
-                - topologyKey: kubernetes.io/hostname
-                  labelSelector:
-                    matchLabels:
-                      statefulset.kubernetes.io/pod-name: {{ $pod }}
+          {{- include "quicraft.nearBackupPod" . | nindent 10 }}
           containers:
             - name: backup
               command:
                 - sh
                 - -ec
                 - |
+                  # Files with other names belong to the operator.
+                  pattern='/backups/????-??-??T??????Z.backup'
+                  new=/backups/$(date -u +%Y-%m-%dT%H%M%SZ).backup
                   # A backup that was killed has left its temporary file.
-                  rm -f /backups/*.backup.part
-                  quicraft --data /data backup --out "/backups/$(date -u +%Y-%m-%dT%H%M%SZ).backup"
-                  set -- /backups/*.backup
-                  while [ $# -gt {{ int .Values.backup.keep }} ]; do
-                      rm "$1"
-                      shift
+                  rm -f $pattern.part
+                  quicraft --data /data backup --out "$new"
+                  # The new backup is always kept, even if a wrong clock has made it look like the oldest.
+                  set -- $pattern
+                  excess=$(($# - {{ int .Values.backup.keep }}))
+                  for old; do
+                      [ $excess -gt 0 ] && [ "$old" != "$new" ] || continue
+                      rm "$old"
+                      excess=$((excess - 1))
                   done
               {{- include "quicraft.container" . | nindent 14 }}
               resources:
@@ -68,6 +79,7 @@ spec:
                 - { name: data, mountPath: /data, readOnly: true }
                 - { name: backups, mountPath: /backups }
           volumes:
-            - { name: data, persistentVolumeClaim: { claimName: data-{{ $pod }} } }
+            # With SELinux, a writable claim would get this pod's label, which locks the node out.
+            - { name: data, persistentVolumeClaim: { claimName: data-{{ $pod }}, readOnly: true } }
             - { name: backups, persistentVolumeClaim: { claimName: {{ $name }}-backups } }
 {{- end }}

@@ -1,5 +1,8 @@
 {{- $name := include "quicraft.name" . }}
 {{- if not (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members")) }}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- fail (printf "the ConfigMap %s-members is missing, and new node IDs might not match the pods' volumes; restore it, or uninstall the release and install it again if the pods have never started" $name) }}
+{{- end }}
 # The node ID of each pod. `operate` changes this map and the pods' certificates, so create the objects
 # in this file only once. Applying them again would undo those changes.
 apiVersion: v1
@@ -7,6 +10,8 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}-members
   {{- include "quicraft.once" . | nindent 2 }}
+    {{- /* Helm creates the map last, so the map exists only if all objects in this file do. */}}
+    helm.sh/hook-weight: "1"
 data:
   {{- range until (int .Values.pods) }}
   {{ $name }}-{{ . }}: "{{ add1 . }}"
@@ -39,7 +44,8 @@ spec:
   secretName: {{ $name }}-ca
   secretTemplate: { labels: { app: {{ $name }} } }
   isCA: true
-  commonName: {{ .Values.clusterName }} CA
+  {{- /* A common name has at most 64 bytes. */}}
+  commonName: {{ .Values.clusterName | trunc 61 }} CA
   duration: 87600h
   # With a new key, the nodes' certificates would no longer be trusted.
   privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Never }

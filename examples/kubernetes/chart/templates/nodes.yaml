@@ -93,7 +93,9 @@ spec:
             - -c
             - |
               trap 'exit 1' TERM
+              {{- include "quicraft.copyCredentials" . | nindent 14 }}
               while :; do
+                  copy_credentials
                   if [ -e /members/stopped ]; then
                       reason="the cluster is stopped; run: operate {{ $name }} start"
                   elif [ ! -e "/members/$HOSTNAME" ]; then
@@ -108,6 +110,8 @@ spec:
                   sleep 1
               done
           {{- include "quicraft.program" . | nindent 10 }}
+            - { name: tls, mountPath: /tls }
+            - { name: secrets, mountPath: /secrets, readOnly: true }
       containers:
         - name: {{ $name }}
           command:
@@ -121,9 +125,11 @@ spec:
               for file in /members/{{ $name }}-*; do
                   MEMBERS="${MEMBERS:+$MEMBERS }$(cat "$file")=${file##*/}.{{ $name }}-nodes:{{ .Values.ports.raft }}"
               done
-              export NODE_ID CREDENTIALS MEMBERS
+              case $POD_IP in *:*) ANY_ADDRESS='[::]' ;; *) ANY_ADDRESS=0.0.0.0 ;; esac
+              export NODE_ID CREDENTIALS MEMBERS ANY_ADDRESS
               {{- .Values.command | trim | nindent 14 }}
           {{- include "quicraft.program" . | nindent 10 }}
+            - { name: tls, mountPath: /tls, readOnly: true }
           ports:
             - { name: raft, containerPort: {{ .Values.ports.raft }}, protocol: UDP }
             - { name: http, containerPort: {{ .Values.ports.http }} }
@@ -155,14 +161,34 @@ spec:
                     done
                     # Clients keep arriving until every machine has updated the Service.
                     sleep 5
+        # Passes renewed certificates and CRLs on to the program. A mount with a subPath would never be updated.
+        - name: {{ $name }}-credentials
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 0' TERM
+              {{- include "quicraft.copyCredentials" . | nindent 14 }}
+              while :; do
+                  copy_credentials
+                  sleep 5 &
+                  wait
+              done
+          {{- include "quicraft.helper" . | nindent 10 }}
+          volumeMounts:
+            - { name: tls, mountPath: /tls }
+            - { name: secrets, mountPath: /secrets, readOnly: true }
       volumes:
         - name: scratch
           emptyDir: {}
         - name: members
           configMap:
             name: {{ $name }}-members
-        # A StatefulSet mounts the same volumes in all pods, so each pod can read every node's key.
         - name: tls
+          emptyDir: { medium: Memory }
+        # A StatefulSet has the same volumes in all pods, so this one has every node's key. The program's
+        # container does not mount it.
+        - name: secrets
           projected:
             defaultMode: 0440
             sources:
