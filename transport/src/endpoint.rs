@@ -24,7 +24,7 @@ use crate::link::quic::socket::{self, OpenedSocket};
 use crate::link::quic::spare_ports::SparePorts;
 use crate::link::quic::udp::{CappedSocket, Sockets};
 use crate::link::{
-    LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down,
+    LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down, start_ageing,
 };
 use crate::task::TaskOwner;
 use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
@@ -292,6 +292,7 @@ impl TransportBuilder {
             local.start_accepting();
         }
 
+        start_ageing(&local);
         local.spawn(accept_loop(Arc::clone(&local)));
         local.spawn(roster_loop(Arc::clone(&local)));
         local.spawn(certificate_loop(Arc::clone(&local)));

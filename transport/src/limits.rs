@@ -55,10 +55,16 @@ pub const HELLO_BYTES_MAX: usize = 4 * KIB;
 
 /// Maximum number of its earlier incarnations that a node lists in a handshake. Peers use the list
 /// to detect that the node was restored from a backup. Detection fails if the node has restarted
-/// more often than this without connecting to the peer. The list takes 256 bytes, so a handshake
-/// message still fits in one packet.
+/// more often than this without connecting to the peer. The list takes 384 bytes with its ages, so a
+/// handshake message still fits in one packet.
 #[doc(hidden)]
 pub const ANCESTORS_MAX: usize = 32;
+
+/// Interval at which a node that has links stores and announces its age (5 s). A peer recognises a copy
+/// of the node's disk after one interval, and remembers that across its own restart after two. Each
+/// interval costs the node one small file and two syncs, even if it is idle.
+#[doc(hidden)]
+pub const AGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum size in bytes of the text of a refusal or close. Longer texts are truncated.
 #[doc(hidden)]

@@ -5,6 +5,10 @@
 //! and the last incarnation that it admitted of each peer. That incarnation must be the peer's
 //! current one, or one of its ancestors.
 //!
+//! A copy that was taken while the node ran lists the recorded incarnation too. A running node
+//! therefore keeps raising its *age* on disk and announces it, and the copy has a lower age for that
+//! ancestor than its peers have recorded.
+//!
 //! A peer is refused only on evidence. An ancestor is unknown if it ran a release that stores no
 //! boot ID, if it crashed before storing it, or if it is too old. An unknown ancestor matches any
 //! boot ID, unless the peer's handshake has other evidence: the peer reports that it was restored,
@@ -27,7 +31,7 @@ use quicraft_identity::NodeId;
 
 use super::AdmissionRefusal;
 use crate::close::CloseCode;
-use crate::frame::{Introduction, LastMet};
+use crate::frame::{Ages, Introduction, LastMet};
 use crate::limits::ANCESTORS_MAX;
 
 /// The first protocol version whose handshake can report that a node was restored from a backup.
@@ -42,6 +46,9 @@ const REPORTS_LAST_RESTORE: u16 = 9;
 /// The value that stands in for the boot ID of an earlier incarnation if that boot ID is unknown.
 const UNKNOWN: u64 = 0;
 
+/// The age of an incarnation that has stored or announced none.
+const UNKNOWN_AGE: u32 = 0;
+
 /// The history used to detect a node that was restored from a backup. It holds this node's recent
 /// incarnations and, for each peer, the incarnation that this node admitted most recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +56,8 @@ pub(crate) struct Lineage {
     epoch: u64,
     /// The low 64 bits of the boot IDs of this incarnation and the earlier ones, newest first.
     boots: Vec<u64>,
+    /// The age of each incarnation in `boots`.
+    ages: Vec<u32>,
     /// Whether this node still has to catch up after a restore. This is set when a peer refuses the
     /// node for running on an older copy of its data directory.
     pub(crate) behind: bool,
@@ -57,6 +66,9 @@ pub(crate) struct Lineage {
     /// The most recently admitted incarnation of each peer. The map has one entry for each node
     /// that was ever admitted.
     peers: BTreeMap<NodeId, Admitted>,
+    /// The last incarnation of each peer that was admitted without a cluster ID. It is recorded in
+    /// `peers` once it has joined this node's cluster. This map is not stored.
+    unregistered: BTreeMap<NodeId, Admitted>,
 }
 
 /// The last incarnation of a peer that had a link to this node.
@@ -64,6 +76,8 @@ pub(crate) struct Lineage {
 struct Admitted {
     epoch: u64,
     boot: u64,
+    /// The highest age that the incarnation has announced.
+    age: u32,
     /// Whether the peer had stored a cluster ID when it was admitted.
     registered: bool,
     /// Whether an operator has called `forget_peer`, which allows the peer to connect with an older
@@ -116,6 +130,18 @@ fn includes(epoch: u64, mut boots: impl Iterator<Item = u64>, earlier: LastMet) 
     Some(boot == earlier.boot)
 }
 
+/// Returns whether a history that ends at `epoch` has a lower age than `announced` for its ancestor
+/// with the epoch `earlier`. `ancestors` has the ages of its ancestors, newest first.
+///
+/// The current incarnation is not compared, because an announcement can overtake a handshake.
+fn falls_short(epoch: u64, ancestors: &[u32], earlier: u64, announced: u32) -> bool {
+    let stored = epoch
+        .checked_sub(earlier)
+        .and_then(|starts| starts.checked_sub(1))
+        .and_then(|index| ancestors.get(usize::try_from(index).ok()?));
+    stored.is_some_and(|&stored| stored != UNKNOWN_AGE && stored < announced)
+}
+
 impl Admitted {
     const fn last_met(&self) -> LastMet {
         LastMet {
@@ -139,7 +165,11 @@ impl Admitted {
             // An unknown ancestor matches any boot ID, unless the peer reports a restore.
             return !is_restored;
         };
-        is_included
+        let is_earlier_copy = peer
+            .ages
+            .as_ref()
+            .is_some_and(|ages| falls_short(peer.epoch, &ages.ancestors, self.epoch, self.age));
+        is_included && !is_earlier_copy
     }
 }
 
@@ -152,6 +182,7 @@ impl Lineage {
             .take(ANCESTORS_MAX)
             .map(|earlier| self.boot_of(earlier).unwrap_or(UNKNOWN));
         self.boots = iter::once(short(boot)).chain(ancestors).collect();
+        self.ages = vec![UNKNOWN_AGE; self.boots.len()];
 
         // A gap in the epochs means that an older release has run without updating this history.
         // Discard the records of the peers, because that release may have been told to forget one.
@@ -173,6 +204,56 @@ impl Lineage {
     /// Returns the low 64 bits of the boot IDs of this node's earlier incarnations, newest first.
     pub(crate) fn ancestors(&self) -> Vec<u64> {
         self.boots.iter().skip(1).copied().collect()
+    }
+
+    /// Returns the ages of this node's earlier incarnations, newest first.
+    fn ancestor_ages(&self) -> &[u32] {
+        self.ages.get(1..).unwrap_or_default()
+    }
+
+    /// Returns the ages for a handshake with `peer`.
+    pub(crate) fn ages_for(&self, peer: NodeId) -> Ages {
+        Ages {
+            ancestors: self.ancestor_ages().to_vec(),
+            last_met: self.peers.get(&peer).map_or(UNKNOWN_AGE, |last| last.age),
+        }
+    }
+
+    /// Raises the age of this incarnation, and returns the new age.
+    pub(crate) fn advance_age(&mut self) -> u32 {
+        let Some(age) = self.ages.first_mut() else {
+            return UNKNOWN_AGE;
+        };
+        *age = age.saturating_add(1);
+        *age
+    }
+
+    /// Records that the incarnation `boot` of `peer` has stored this node's cluster ID. Its link may
+    /// be older than that ID, and last for years. Returns whether the history has changed.
+    pub(crate) fn register(&mut self, peer: NodeId, boot: u128) -> bool {
+        let Some(mut admitted) = self.unregistered.get(&peer).copied() else {
+            return false;
+        };
+        // A record with a cluster ID stays, because the peer has not been checked against it.
+        let is_recorded = self.peers.get(&peer).is_some_and(|last| last.registered);
+        if is_recorded || admitted.boot != short(boot) || admitted.epoch == 0 {
+            return false;
+        }
+
+        admitted.registered = true;
+        self.peers.insert(peer, admitted);
+        self.unregistered.remove(&peer);
+        true
+    }
+
+    /// Records the age that the incarnation `boot` of `peer` has announced, if that incarnation is the
+    /// recorded one.
+    pub(crate) fn record_age(&mut self, peer: NodeId, boot: u128, age: u32) {
+        if let Some(last) = self.peers.get_mut(&peer)
+            && last.boot == short(boot)
+        {
+            last.age = last.age.max(age);
+        }
     }
 
     /// Records that this node has learned of its restore at the Unix time `now`, in seconds. A peer
@@ -198,7 +279,9 @@ impl Lineage {
         let theirs = peer.last_met?;
 
         let is_checked = applies(own_uid, ours.registered, peer.cluster_uid != 0);
-        let is_outdated = includes(self.epoch, self.boots.iter().copied(), theirs) == Some(false);
+        let announced = peer.ages.as_ref().map_or(UNKNOWN_AGE, |ages| ages.last_met);
+        let is_outdated = includes(self.epoch, self.boots.iter().copied(), theirs) == Some(false)
+            || falls_short(self.epoch, self.ancestor_ages(), theirs.epoch, announced);
         if !is_checked || !is_outdated || ours.may_precede(peer) {
             return None;
         }
@@ -296,8 +379,8 @@ impl Lineage {
             return Err(AdmissionRefusal::new(CloseCode::MissedRestore, detail));
         }
         let detail = format!(
-            "epoch {} uses a data directory that lacks the last admitted incarnation (epoch {}); \
-             check that it is the right one, or see forget_peer and the setting admit_lost_disks",
+            "epoch {} uses a data directory that lacks the last admitted incarnation (epoch {}) or \
+             its end; check that it is the right one, or see forget_peer and the setting admit_lost_disks",
             peer.epoch, last.epoch
         );
         Err(AdmissionRefusal::new(CloseCode::StaleIncarnation, detail))
@@ -306,17 +389,22 @@ impl Lineage {
     /// Records the incarnation with which `peer` was admitted. Returns whether the history has
     /// changed and needs to be written to disk.
     pub(crate) fn admit(&mut self, own_uid: u128, peer: &Introduction) -> bool {
-        let known_restore = self
-            .peers
-            .get(&peer.from)
-            .map_or(0, |last| last.last_restore);
+        let known = self.peers.get(&peer.from);
+        let known_restore = known.map_or(0, |last| last.last_restore);
+        let known_age = known
+            .filter(|last| last.boot == short(peer.boot))
+            .map_or(UNKNOWN_AGE, |last| last.age);
         let admitted = Admitted {
             epoch: peer.epoch,
             boot: short(peer.boot),
+            age: known_age,
             registered: peer.cluster_uid != 0,
             forgotten: false,
             last_restore: peer.last_restore.max(known_restore),
         };
+        if !admitted.registered {
+            self.unregistered.insert(peer.from, admitted);
+        }
         if !applies(own_uid, admitted.registered, admitted.registered) {
             return false;
         }
@@ -393,6 +481,37 @@ impl Lineage {
         }
     }
 
+    /// Serializes the known ages, with a node ID, a boot ID and an age on each line. This node has the
+    /// ID 0. Like the restores, the ages have a file of their own. The boot IDs keep that file valid while
+    /// an earlier release runs and does not update it.
+    pub(crate) fn ages_text(&self) -> String {
+        let mut text = String::new();
+        for (&boot, &age) in iter::zip(&self.boots, &self.ages) {
+            if age != UNKNOWN_AGE {
+                text.push_str(&format_line(&[0, boot, age.into()]));
+            }
+        }
+        for (node, last) in &self.peers {
+            text.push_str(&format_line(&[node.get(), last.boot, last.age.into()]));
+        }
+        text
+    }
+
+    /// Parses the output of [`Lineage::ages_text`], and stores the ages in this history.
+    pub(crate) fn read_ages(&mut self, text: &str) {
+        for (&boot, age) in iter::zip(&self.boots, &mut self.ages) {
+            *age = find_age(text, 0, boot).unwrap_or(UNKNOWN_AGE);
+        }
+        for (node, last) in &mut self.peers {
+            last.age = find_age(text, node.get(), last.boot).unwrap_or(UNKNOWN_AGE);
+        }
+    }
+
+    /// Returns the age of this incarnation in the output of [`Lineage::ages_text`].
+    pub(crate) fn own_age_in(&self, text: &str) -> Option<u32> {
+        find_age(text, 0, *self.boots.first()?)
+    }
+
     /// Parses the output of [`Lineage::text`]. Returns `None` if `text` is malformed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut lines = text.strip_suffix('\n')?.lines();
@@ -405,6 +524,7 @@ impl Lineage {
             let last = Admitted {
                 epoch,
                 boot,
+                age: UNKNOWN_AGE,
                 registered: registered != 0,
                 forgotten: forgotten != 0,
                 last_restore: 0,
@@ -415,11 +535,23 @@ impl Lineage {
         Some(Self {
             epoch,
             boots: boots.to_vec(),
+            ages: vec![UNKNOWN_AGE; boots.len()],
             behind: behind != 0,
             last_restore: 0,
             peers,
+            unregistered: BTreeMap::new(),
         })
     }
+}
+
+/// Returns the age of an incarnation in the output of [`Lineage::ages_text`]. A truncated line is
+/// ignored, because its age would be too low.
+fn find_age(text: &str, node: u64, boot: u64) -> Option<u32> {
+    let prefix = format!("{node} {boot} ");
+    let rest = text
+        .split_inclusive('\n')
+        .find_map(|line| line.strip_prefix(&prefix))?;
+    rest.strip_suffix('\n')?.parse().ok()
 }
 
 /// Formats `numbers` as a line of a stored history, separated by spaces.
@@ -469,6 +601,113 @@ mod tests {
             restored: false,
             ancestors: lineage.ancestors(),
             last_met: lineage.last_met(UID, NodeId::new(2).unwrap()),
+            ages: Some(lineage.ages_for(NodeId::new(2).unwrap())),
+        }
+    }
+
+    /// Simulates a restart that finds `ages` in the file of ages.
+    fn restarted_with(from: &Lineage, ages: &str, boot: u128) -> Lineage {
+        let mut next = started(&Lineage::parse(&from.text()).unwrap(), [boot]);
+        next.read_ages(ages);
+        next
+    }
+
+    /// Advances the age of `node`, and announces it to `peer`.
+    fn announce(node: &mut Lineage, peer: &mut Lineage) {
+        let age = node.advance_age();
+        peer.record_age(NodeId::new(2).unwrap(), node.boots[0].into(), age);
+    }
+
+    /// Returns the histories of two nodes that have announced their first ages to each other.
+    fn linked_nodes() -> (Lineage, Lineage) {
+        let [mut node, mut peer] = [1, 9].map(|boot| started(&Lineage::default(), [boot]));
+        node.admit(UID, &introduction(&peer));
+        peer.admit(UID, &introduction(&node));
+        announce(&mut node, &mut peer);
+        announce(&mut peer, &mut node);
+        (node, peer)
+    }
+
+    /// Protocol rules A10, A14: neither a new link nor restarts on either side hide the copy.
+    #[test]
+    fn copy_of_a_running_node_is_refused_once_a_later_age_was_announced() {
+        let (mut node, mut peer) = linked_nodes();
+        let copy = restarted_with(&node, &node.ages_text(), 100);
+        assert_eq!(peer.check(UID, &introduction(&copy), 10), Ok(()));
+
+        announce(&mut node, &mut peer);
+        assert!(!peer.admit(UID, &introduction(&node)));
+        let peer = restarted_with(&peer, &peer.ages_text(), 10);
+        let copy = restarted_with(&copy, &copy.ages_text(), 101);
+        let refusal = peer.check(UID, &introduction(&copy), 10).unwrap_err();
+        assert_eq!(refusal.code, CloseCode::StaleIncarnation);
+
+        let real = restarted_with(&node, &node.ages_text(), 2);
+        assert_eq!(peer.check(UID, &introduction(&real), 10), Ok(()));
+    }
+
+    /// Protocol rule A14: a node that has lost its disk must not replace the record of its real one.
+    #[test]
+    fn peer_that_joins_after_its_handshake_is_recorded_unless_it_has_a_record() {
+        let node = started(&Lineage::default(), [100, 101, 102]);
+        let without_uid = Introduction {
+            cluster_uid: 0,
+            ..introduction(&node)
+        };
+        let (id, boot) = (without_uid.from, without_uid.boot);
+
+        let mut peer = started(&Lineage::default(), [9]);
+        peer.admit(UID, &without_uid);
+        assert!(!peer.register(id, boot + 1));
+        assert!(peer.register(id, boot));
+        assert_eq!(peer.last_epoch(id), Some(3));
+
+        let (_, mut peer) = backup_and_peer();
+        peer.admit(UID, &without_uid);
+        assert!(!peer.register(id, boot));
+        assert!(peer.check(UID, &introduction(&node), 10).is_err());
+    }
+
+    /// Protocol rule A14: an unknown age is no evidence.
+    #[test]
+    fn node_whose_ages_are_truncated_or_were_not_updated_is_admitted() {
+        let (mut node, mut peer) = linked_nodes();
+        for _ in 0..100 {
+            announce(&mut node, &mut peer);
+        }
+        let ages = node.ages_text();
+        for end in 0..=ages.len() {
+            let next = restarted_with(&node, &ages[..end], 2);
+            assert_eq!(peer.check(UID, &introduction(&next), 10), Ok(()), "{end}");
+        }
+
+        // Version 0.1.6 neither sends nor stores ages.
+        let rolled_back = started(&node, [2]);
+        let without_ages = Introduction {
+            ages: None,
+            ..introduction(&rolled_back)
+        };
+        assert_eq!(peer.check(UID, &without_ages, 9), Ok(()));
+        let upgraded = introduction(&restarted_with(&rolled_back, &ages, 3));
+        assert_eq!(peer.check(UID, &upgraded, 10), Ok(()));
+        peer.admit(UID, &without_ages);
+        // An age that the first incarnation announced late does not count for the second.
+        announce(&mut node, &mut peer);
+        assert_eq!(peer.ages_for(upgraded.from).last_met, UNKNOWN_AGE);
+        assert_eq!(peer.check(UID, &upgraded, 10), Ok(()));
+    }
+
+    /// Protocol rules A12, A14: copies of running nodes have met in a drill, and the real nodes have
+    /// never restarted.
+    #[test]
+    fn copy_of_a_running_node_from_a_drill_is_refused_as_another_cluster() {
+        let (mut node, mut real) = linked_nodes();
+        let mut copy = restarted_with(&node, &node.ages_text(), 100);
+        copy.admit(UID, &introduction(&started(&real, [200])));
+        announce(&mut node, &mut real);
+        for (own, peer) in [(&real, &copy), (&copy, &real)] {
+            let refusal = own.check_fork(UID, &introduction(peer)).unwrap_err();
+            assert_eq!(refusal.code, CloseCode::WrongCluster);
         }
     }
 

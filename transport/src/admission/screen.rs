@@ -314,6 +314,7 @@ mod tests {
             restored: false,
             ancestors: Vec::new(),
             last_met: None,
+            ages: None,
         }
     }
 

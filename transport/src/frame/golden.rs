@@ -86,6 +86,11 @@ fn frames() -> Vec<(Frame, &'static str)> {
             Frame::new(FrameKind::Part, Lane::Append, 8, 9, "ab".into()).for_group(GroupId::new(3)),
             "0b 01 0008 00000002 0000000000000009 0000000000000003 00000000 0000 0000 6162",
         ),
+        (
+            new(FrameKind::Age, Lane::Control, 0, 9, &[7; 16]),
+            "0c 00 0000 00000010 0000000000000009 0000000000000000 00000000 0000 0000 \
+             07070707070707070707070707070707",
+        ),
     ]
 }
 
@@ -99,7 +104,7 @@ fn frames_match_their_golden_bytes() {
         buffer.extend_from_slice(&frame.body);
         assert_eq!(&buffer[..], &golden[..], "{frame:?}");
         assert_eq!(frame.encoded_bytes(), golden.len(), "{frame:?}");
-        let mut assembler = FrameAssembler::new(3);
+        let mut assembler = FrameAssembler::new(16);
         assembler.push(golden.into());
         assert_eq!(assembler.next_frame(), Ok(Some(frame)));
     }
@@ -129,7 +134,7 @@ fn every_kind_and_every_lane_has_golden_bytes() {
             known.1 += 1;
         }
     }
-    assert_eq!(known, (11, Lane::ALL.len()));
+    assert_eq!(known, (12, Lane::ALL.len()));
 }
 
 /// Protocol rule L1: the lane numbers and the names used in logs and metrics are stable.
@@ -163,6 +168,14 @@ pub(super) fn introduction() -> Introduction {
         }),
         request_bytes_max: 16,
         last_restore: 17,
+        ages: None,
+    }
+}
+
+pub(super) fn ages() -> Ages {
+    Ages {
+        ancestors: vec![18, 19],
+        last_met: 20,
     }
 }
 
@@ -197,4 +210,25 @@ fn handshake_messages_match_their_golden_bytes() {
     let confirm = Confirm::new(0x0102_0304_0506_0708);
     assert_eq!(confirm.encode().to_vec(), confirm_golden);
     assert_eq!(Confirm::decode(&confirm_golden[8..]), Ok(confirm));
+}
+
+/// Protocol rules H1, V10: the ages follow `last_restore`, which is then sent even if it is 0.
+#[test]
+fn ages_match_their_golden_bytes() {
+    let welcome = Welcome {
+        version: 10,
+        you: NodeId::new(11).unwrap(),
+        introduction: Introduction {
+            last_restore: 0,
+            ages: Some(ages()),
+            ..introduction()
+        },
+    };
+    let earlier_fields = INTRODUCTION.strip_suffix("0000000000000011").unwrap();
+    let golden = bytes(&format!(
+        "51434654 02 00 00a6 000a 000000000000000b {earlier_fields} 0000000000000000 \
+         02 00000012 00000013 00000014"
+    ));
+    assert_eq!(welcome.encode().to_vec(), golden);
+    assert_eq!(Welcome::decode(&golden[8..]), Ok(welcome));
 }

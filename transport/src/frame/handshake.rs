@@ -114,6 +114,19 @@ pub struct Introduction {
     /// The Unix time in seconds at which the sender last learned that it was restored, or 0. Each
     /// restore of one data directory has a higher value than the one before.
     pub last_restore: u64,
+    /// The ages that belong to `ancestors` and `last_met`, or `None` before protocol version 10.
+    pub ages: Option<Ages>,
+}
+
+/// How far some incarnations have come. An *age* is a counter that a running node keeps raising on
+/// disk, so that a copy of the disk falls behind. An age of 0 is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ages {
+    /// The last age of each of [`Introduction::ancestors`], according to the sender's disk.
+    pub ancestors: Vec<u32>,
+    /// The highest age that the incarnation in [`Introduction::last_met`] has announced to the sender.
+    pub last_met: u32,
 }
 
 /// The sender's record of the receiver. It lets two nodes find out that each of them considers the
@@ -200,7 +213,7 @@ fn with_prefix(kind: HandshakeMessage, fields: &BytesMut) -> BytesMut {
     message.put_slice(&MAGIC);
     message.put_u8(kind as u8);
     message.put_u8(0);
-    // The cluster name has at most 180 bytes, the ancestors 2,040, and the rest a fixed size.
+    // The cluster name has at most 180 bytes, the ancestors 3,060, and the rest a fixed size.
     message.put_u16(u16::try_from(fields.len()).unwrap_or(u16::MAX));
     message.put_slice(fields);
     message
@@ -247,8 +260,11 @@ impl Introduction {
         }
 
         fields.put_u32(self.request_bytes_max);
-        if self.last_restore != 0 {
+        if self.last_restore != 0 || self.ages.is_some() {
             fields.put_u64(self.last_restore);
+        }
+        if let Some(ages) = &self.ages {
+            ages.encode(fields);
         }
     }
 
@@ -271,6 +287,7 @@ impl Introduction {
             last_met: None,
             request_bytes_max: 0,
             last_restore: 0,
+            ages: None,
         };
 
         // Protocol rule V5: version 0.1.0 ends the message here.
@@ -303,6 +320,10 @@ impl Introduction {
         if !fields.is_empty() {
             introduction.last_restore = fields.try_get_u64().map_err(short("last restore"))?;
         }
+        // Protocol rule V10: version 0.1.6 ends the message here at the latest.
+        if !fields.is_empty() {
+            introduction.ages = Some(Ages::decode(fields)?);
+        }
 
         if introduction.generation >= GENERATION_END {
             return Err(HandshakeError::Field("generation"));
@@ -314,6 +335,29 @@ impl Introduction {
             return Err(HandshakeError::Field("entry limit"));
         }
         Ok(introduction)
+    }
+}
+
+impl Ages {
+    fn encode(&self, fields: &mut BytesMut) {
+        let count = u8::try_from(self.ancestors.len()).unwrap_or(u8::MAX);
+        fields.put_u8(count);
+        for age in self.ancestors.iter().take(count.into()) {
+            fields.put_u32(*age);
+        }
+        fields.put_u32(self.last_met);
+    }
+
+    fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
+        let count = fields.try_get_u8().map_err(short("ages"))?;
+        let mut ancestors = Vec::new();
+        for _ in 0..count {
+            ancestors.push(fields.try_get_u32().map_err(short("ages"))?);
+        }
+        Ok(Self {
+            ancestors,
+            last_met: fields.try_get_u32().map_err(short("ages"))?,
+        })
     }
 }
 
@@ -428,7 +472,7 @@ impl Confirm {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::golden::introduction;
+    use crate::frame::golden::{ages, introduction};
     use proptest::prelude::*;
 
     fn hello() -> Hello {
@@ -452,10 +496,26 @@ mod tests {
     /// a later protocol version may append fields.
     #[test]
     fn later_fields_are_skipped() {
-        let hello = hello();
+        let mut hello = hello();
+        hello.introduction.ages = Some(ages());
         let mut bytes = fields(&hello.encode(), HandshakeMessage::Hello);
         bytes.extend([1, 2, 3]);
         assert_eq!(Hello::decode(&bytes), Ok(hello));
+    }
+
+    /// Protocol rule V10: a `Hello` has either all of its ages or none.
+    #[test]
+    fn hello_that_ends_inside_its_ages_is_rejected() {
+        let mut hello = hello();
+        let without_ages = fields(&hello.encode(), HandshakeMessage::Hello).len();
+        hello.introduction.ages = Some(ages());
+        let bytes = fields(&hello.encode(), HandshakeMessage::Hello);
+        for end in without_ages + 1..bytes.len() {
+            assert_eq!(
+                Hello::decode(&bytes[..end]),
+                Err(HandshakeError::Short("ages"))
+            );
+        }
     }
 
     /// Protocol rules V5 to V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends

@@ -90,6 +90,9 @@ pub enum FrameKind {
     /// A leading part of an append request that is too large for one frame. The `Call` frame with
     /// the same ID completes the request.
     Part,
+    /// Announces the [age](super::Ages) that the sender has stored. The header's `id` field holds
+    /// the age, and the body holds the sender's cluster ID.
+    Age,
 }
 
 impl FrameKind {
@@ -106,6 +109,7 @@ impl FrameKind {
             9 => Some(Self::Done),
             10 => Some(Self::Cancel),
             11 => Some(Self::Part),
+            12 => Some(Self::Age),
             _ => None,
         }
     }
@@ -313,7 +317,7 @@ mod tests {
             FrameHeader::decode(&bytes)
         };
         assert_eq!(with(0, 0), Err(FrameError::UnknownKind(0)));
-        assert_eq!(with(0, 12), Err(FrameError::UnknownKind(12)));
+        assert_eq!(with(0, 13), Err(FrameError::UnknownKind(13)));
         assert_eq!(with(1, 4), Err(FrameError::UnknownLane(4)));
         assert_eq!(with(29, 2), Err(FrameError::UnknownFlags(2)));
         assert_eq!(with(31, 1), Err(FrameError::UnknownFlags(1)));

@@ -38,6 +38,11 @@ pub(crate) const fn has_packed_lists(version: u16) -> bool {
     version >= 9
 }
 
+/// Returns whether the handshake and the Control lane of this protocol version carry ages.
+pub(crate) const fn has_ages(version: u16) -> bool {
+    version >= 10
+}
+
 /// An inclusive range of protocol versions that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {

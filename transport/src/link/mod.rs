@@ -8,6 +8,7 @@
 //! congestion control sees all traffic on the path. The cost is a shared flow control window, so
 //! each lane has a byte budget (`io::budget`).
 
+mod ages;
 mod cluster_versions;
 mod connection;
 mod establish;
@@ -26,6 +27,7 @@ mod request;
 mod restore;
 mod stats;
 
+pub(crate) use ages::start_ageing;
 pub(crate) use establish::accept::accept_loop;
 pub(crate) use establish::dial::dial;
 pub(crate) use evict::certificates::certificate_loop;

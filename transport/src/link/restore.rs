@@ -12,7 +12,7 @@ use quicraft_identity::NodeId;
 use tokio::sync::watch;
 
 use crate::admission::{AdmissionRefusal, Lineage};
-use crate::frame::{Introduction, LastMet};
+use crate::frame::{Ages, Introduction, LastMet};
 use crate::incarnation::{IncarnationError, KeptFiles, LINEAGE_FILE, RESTORES_FILE};
 use crate::link::node::LocalNode;
 use crate::lock::lock;
@@ -39,7 +39,7 @@ pub enum RestoreState {
 /// incarnations, and whether this node was itself restored.
 #[derive(Debug)]
 pub(crate) struct Restore {
-    lineage: Mutex<Lineage>,
+    pub(super) lineage: Mutex<Lineage>,
     /// This node's restore state. It is changed only while `lineage` is locked.
     pub(crate) state: watch::Sender<RestoreState>,
     /// Whether handshakes report that this node was restored from a backup. Peers may admit the
@@ -111,10 +111,12 @@ impl Restore {
 }
 
 impl LocalNode {
-    /// Returns the incarnation of `peer` that this node admitted last.
-    pub(crate) fn last_met(&self, peer: NodeId) -> Option<LastMet> {
+    /// Returns the incarnation of `peer` that this node admitted last, and the ages for the same
+    /// handshake message. They are read together, so that the age belongs to that incarnation.
+    pub(crate) fn last_met(&self, peer: NodeId) -> (Option<LastMet>, Ages) {
         let uid = self.cluster_uid();
-        lock(&self.restore.lineage).last_met(uid, peer)
+        let lineage = lock(&self.restore.lineage);
+        (lineage.last_met(uid, peer), lineage.ages_for(peer))
     }
 
     /// Protocol rules A12 and A4: refuses a peer whose history already shows that it runs on a
@@ -153,6 +155,18 @@ impl LocalNode {
         }
 
         let is_new = lock(&self.restore.lineage).admit(uid, peer);
+        if is_new {
+            self.store_lineage();
+        }
+    }
+
+    /// Records the age and the cluster ID that the incarnation `boot` of `peer` has announced.
+    pub(crate) fn remember_age(self: &Arc<Self>, peer: NodeId, boot: u128, age: u32, uid: u128) {
+        let has_joined = uid != 0 && uid == self.cluster_uid();
+        let mut lineage = lock(&self.restore.lineage);
+        let is_new = has_joined && lineage.register(peer, boot);
+        lineage.record_age(peer, boot, age);
+        drop(lineage);
         if is_new {
             self.store_lineage();
         }

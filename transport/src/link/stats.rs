@@ -98,10 +98,14 @@ impl Counters {
         self.dials_failed.store(0, Ordering::Relaxed);
     }
 
-    /// Returns the total number of frames sent and received.
+    /// Returns the number of frames that show a use of the link. Only calls count on the Control lane,
+    /// because it also carries the ages of idle nodes.
     pub(crate) fn frames(&self) -> u64 {
-        let mut frames = 0;
-        for counters in &self.lanes {
+        let control = self.lane(Lane::Control);
+        let mut frames =
+            control.calls.load(Ordering::Relaxed) + control.served.load(Ordering::Relaxed);
+        for lane in [Lane::Append, Lane::Call, Lane::Snapshot] {
+            let counters = self.lane(lane);
             frames += counters.sent_frames.load(Ordering::Relaxed);
             frames += counters.received_frames.load(Ordering::Relaxed);
         }

@@ -78,7 +78,7 @@ fn frames() -> Vec<Sample> {
         bad("nothing", one[..1].to_vec()),
         bad("too-large", stream(9, &[call(513)])),
         bad("cut", one[..one.len() - 1].to_vec()),
-        bad("kind", with(0, 12)),
+        bad("kind", with(0, 13)),
         bad("lane", with(1, 4)),
         bad("flags", with(29, 2)),
         bad("reserved", with(31, 1)),
@@ -97,8 +97,8 @@ fn hello(change: impl FnOnce(&mut RawHello)) -> Vec<u8> {
 fn hellos() -> Vec<Sample> {
     let plain = hello(|_| ());
     let mut longer = plain.clone();
-    // The fields from `restored` to `last_restore`, and then an unknown one.
-    longer.extend_from_slice(&[0; 15]);
+    // The fields from `restored` to `ages`, and then an unknown one.
+    longer.extend_from_slice(&[0; 20]);
     longer.extend_from_slice(b"later");
     let size = u16::try_from(longer.len() - 8).expect("a short message");
     longer[6..8].copy_from_slice(&size.to_be_bytes());

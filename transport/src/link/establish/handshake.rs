@@ -4,6 +4,7 @@
 //! node is about to replace. The third message lets the accepting node wait until it knows that the
 //! dialling node has started using the connection.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::close::{CloseClass, CloseCode};
 use crate::connection_state::ConnectionEvent;
 use crate::frame::{
     CONTROL_PRIORITY, Confirm, HANDSHAKE_PREFIX_BYTES, HandshakeError, HandshakeMessage, Hello,
-    Introduction, Welcome, handshake_length,
+    Introduction, Welcome, handshake_length, has_ages,
 };
 use crate::limits::PROBE_LIMIT_MAX;
 use crate::link::node::LocalNode;
@@ -29,10 +30,11 @@ use crate::link::peer_state::Peer;
 use crate::lock::lock;
 
 /// Builds the information about this node that is sent in a `Hello` or `Welcome`. The codec and
-/// Raft message version are chosen for the given protocol version.
-fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
+/// Raft message version are those of the lowest of `versions`, and the fields those of the highest.
+fn introduce(peer: &Peer, generation: u64, versions: RangeInclusive<u16>) -> Introduction {
     let local = &peer.local;
-    let facts = local.facts(version);
+    let facts = local.facts(*versions.start());
+    let (last_met, ages) = local.last_met(peer.id());
     Introduction {
         cluster: facts.cluster,
         cluster_uid: facts.cluster_uid,
@@ -48,9 +50,10 @@ fn introduce(peer: &Peer, generation: u64, version: u16) -> Introduction {
         release: local.release,
         restored: local.restore.is_reported(),
         ancestors: local.restore.ancestors(),
-        last_met: local.last_met(peer.id()),
+        last_met,
         request_bytes_max: u32::try_from(local.config.request_bytes_max()).unwrap_or(u32::MAX),
         last_restore: local.restore.last_restore(),
+        ages: has_ages(*versions.end()).then_some(ages),
     }
 }
 
@@ -90,7 +93,11 @@ async fn dial_messages(
         to: peer.id(),
         // Protocol rule V3: the codec and Raft message version in a `Hello` are those of the lowest
         // version.
-        introduction: introduce(peer, generation, local.versions.min()),
+        introduction: introduce(
+            peer,
+            generation,
+            local.versions.min()..=local.versions.max(),
+        ),
     };
     stream.write(hello.encode()).await?;
     // Allow extra time, because the acceptor may first have to probe an existing connection.
@@ -200,7 +207,7 @@ async fn accept_messages(
         // Protocol rule V3: the highest version that both sides support.
         version: screened.version,
         you: peer.id(),
-        introduction: introduce(&peer, generation, screened.version),
+        introduction: introduce(&peer, generation, screened.version..=screened.version),
     };
     stream.write(welcome.encode()).await?;
     let confirm = stream

@@ -18,11 +18,12 @@ use tokio::time::Instant;
 
 use crate::close::CloseCode;
 use crate::connection_state::ConnectionEvent;
-use crate::frame::{Frame, FrameError, FrameKind, Lane};
+use crate::frame::{Frame, FrameError, FrameKind, Lane, has_ages};
 use crate::limits::{
     CONTROL_ANSWER_BYTES_MAX, CONTROL_ANSWERS_MAX, CONTROL_BODY_BYTES_MAX, CONTROL_HANDLERS_MAX,
     CONTROL_QUEUE_FRAMES_MAX, CONTROL_WRITE_FRAMES_MAX,
 };
+use crate::link::ages::receive_age;
 use crate::link::connection::Connection;
 use crate::link::failure::Failure;
 use crate::link::io::call_queue::{CallQueue, LINK_ENDED};
@@ -179,7 +180,12 @@ fn handle(
         }
         FrameKind::GoingAway => link.peer_goes_away(),
         FrameKind::Done => link.peer.feed(ConnectionEvent::PeerDone(link.id())),
-        FrameKind::Progress | FrameKind::Taken | FrameKind::Cancel | FrameKind::Part => {
+        FrameKind::Age if has_ages(link.handshake.version) => receive_age(link, &frame)?,
+        FrameKind::Progress
+        | FrameKind::Taken
+        | FrameKind::Cancel
+        | FrameKind::Part
+        | FrameKind::Age => {
             return Err(CloseCode::ProtocolError);
         }
     }
