@@ -27,6 +27,8 @@ pub enum Damage {
     WipedAlone,
     /// The node's data is replaced with its backup.
     Restored,
+    /// The node's data is replaced with a copy that was taken while it ran.
+    RolledBack,
     /// The node starts on an empty directory until its volume is [mounted](Cluster::mount) again.
     Unmounted,
 }
@@ -102,7 +104,7 @@ impl Cluster {
                 self.base.host(id).wipe();
                 state.disk += 1;
             }
-            Damage::Restored => {
+            Damage::Restored | Damage::RolledBack => {
                 if let Some(backup) = state.full_backup.take() {
                     self.base.host(id).restore(&backup);
                     state.disk += 1;

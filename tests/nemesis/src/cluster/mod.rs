@@ -10,6 +10,7 @@
 //! - [`App`]: the application on a running [`Node`]. [`Hosted`] is one of its register groups.
 //! - [`Proposer`]: sends a client's commands.
 //! - [`Damage`]: a loss of stored data that a crash cannot cause.
+//! - [`RunningCopy`]: a snapshot of the disk of a running node.
 //! - [`OnlineBackup`], [`Source`]: the data from which a new cluster is built.
 
 mod api;
@@ -23,6 +24,7 @@ mod lifecycle;
 mod plan;
 mod proposer;
 mod recovery;
+mod running_copy;
 mod start;
 mod state;
 mod wall;
@@ -41,6 +43,7 @@ pub use self::plan::{
 };
 pub use self::proposer::Proposer;
 pub use self::recovery::{Contents, OnlineBackup, Source};
+pub use self::running_copy::RunningCopy;
 pub use self::state::{Directory, Next, NodeCopy, Protocol};
 pub use self::wall::WallClocks;
 pub use crate::disk::Tail;

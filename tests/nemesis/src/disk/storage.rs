@@ -199,13 +199,23 @@ impl Storage {
             Tail::Kept => Crash::Process,
             Tail::Torn | Tail::Lost => Crash::Power,
         };
+        self.image_after(crash, seed)
+    }
+
+    /// Returns the data that has been written so far, while the node keeps running.
+    pub fn image(&self) -> Image {
+        self.image_after(Crash::Process, 0)
+    }
+
+    fn image_after(&self, crash: Crash, seed: u64) -> Image {
+        let loses_power = matches!(crash, Crash::Power);
         Image {
             files: Arc::new(self.files.crash(crash, seed)),
             snapshots: lock(&self.snapshots).clone(),
             snapshot_files: Arc::new(self.snapshot_files.crash(crash, seed)),
             states: self
                 .states
-                .copy((tail != Tail::Kept).then(|| SmallRng::seed_from_u64(seed))),
+                .copy(loses_power.then(|| SmallRng::seed_from_u64(seed))),
             meta: self.meta.copy(),
             flushed_meta: lock(&self.flushed_meta).copy(),
             is_used: true,

@@ -94,6 +94,22 @@ fn restored_node_is_readmitted() {
     assert_repairs(&report, &[("restored", 1)]);
 }
 
+/// Node 3 misses the latest writes and restarts. Node 2 then returns to a copy of its running disk,
+/// and reaches only node 3. Together they are a majority that lacks those writes.
+#[test]
+fn copy_of_a_running_node_loses_no_write() {
+    let steps = [
+        (14, Step::Stop(3)),
+        (17, Step::Split(1)),
+        (17, Step::Damage(2, Damage::RolledBack)),
+        (17, Step::Start(2)),
+        (17, Step::Start(3)),
+        (24, Step::Rejoin(1)),
+    ];
+    let report = play(Kind::Losses, Preset::Adaptive, &steps);
+    assert_repairs(&report, &[("copies of running nodes", 1), ("restored", 1)]);
+}
+
 /// The list of a node's groups is in the directory that it loses.
 #[test]
 fn node_without_its_group_list_deletes_a_group_that_was_deleted_meanwhile() {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quicraft_transport::limits::AGE_INTERVAL;
 use rand::RngExt as _;
 
 use super::Generator;
@@ -42,8 +43,13 @@ impl Generator {
         );
     }
 
-    /// Backs a node up, lets it run for a while, and restores it.
+    /// Backs a node up, lets it run for a while, and restores it. Later in a run, the node may instead
+    /// return to one of the copies that are taken while it runs.
     pub(super) fn restore(&mut self) {
+        if self.now > 2 * AGE_INTERVAL && self.rng.random() {
+            let node = self.node();
+            return self.damage(node, Damage::RolledBack);
+        }
         let (mut node, lasts) = (self.node(), self.milliseconds(0, 200));
         if self.nodes > 3 && self.rng.random() {
             // The backup lacks groups that the node has rejoined by the time of the restore.

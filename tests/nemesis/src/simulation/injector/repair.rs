@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
-use crate::cluster::{Damage, Node, Tail};
+use crate::cluster::{Damage, Node, RunningCopy, Tail};
 use crate::kv::{Version, demands_release_two};
 
 /// The longest time that the operator takes to react.
@@ -24,6 +24,10 @@ const REACTION_MAX: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two starts of a node whose volume is not mounted.
 const RESTART_INTERVAL: Duration = Duration::from_millis(300);
+/// The time between two copies of each running node.
+const COPY_INTERVAL: Duration = Duration::from_secs(4);
+/// The number of such copies that are kept of each node.
+const COPIES_MAX: usize = 8;
 
 /// The stage of a repair.
 #[derive(Debug)]
@@ -64,6 +68,10 @@ pub(in crate::simulation) struct Repairs {
     current: Option<Repair>,
     /// For each node and peer, the last incarnation of the peer that the node has had a link to.
     met: BTreeMap<(u64, u64), u64>,
+    /// The copies of each node that were taken while it ran, oldest first.
+    copies: BTreeMap<u64, Vec<RunningCopy>>,
+    /// When the next copies are taken.
+    copies_due: Instant,
     /// Whether all nodes have reported at some point that the cluster is formed.
     pub(super) has_formed: bool,
     rng: SmallRng,
@@ -76,6 +84,8 @@ impl Repairs {
         Self {
             current: None,
             met: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            copies_due: Instant::now(),
             has_formed: false,
             rng: SmallRng::seed_from_u64(seed ^ 0x6669_7865),
             counts: BTreeMap::new(),
@@ -124,10 +134,48 @@ impl Injector {
         })
     }
 
+    /// Copies the running nodes now and then, in runs whose groups can spare a damaged voter.
+    fn copy_running_nodes(&mut self) {
+        let repairs = &mut self.repairs;
+        let is_due = repairs.has_formed && Instant::now() >= repairs.copies_due;
+        if !is_due || repairs.current.is_some() || self.cluster.plan().grows {
+            return;
+        }
+        repairs.copies_due = Instant::now() + COPY_INTERVAL;
+        for &node in &self.members {
+            let copies = repairs.copies.entry(node).or_default();
+            copies.extend(self.cluster.copy_running(node));
+            if copies.len() > COPIES_MAX {
+                copies.remove(0);
+            }
+        }
+    }
+
+    /// Makes the newest copy of the running `node` that all its peers must recognise its backup.
+    /// Returns `false` if there is no such copy.
+    fn choose_running_copy(&mut self, node: u64) -> bool {
+        let copies = self.repairs.copies.entry(node).or_default();
+        let chosen = copies.iter().rposition(|copy| {
+            let mut peers = self.members.iter().filter(|&&peer| peer != node);
+            peers.all(|&peer| self.cluster.has_outlived(peer, copy))
+        });
+        let Some(chosen) = chosen else {
+            return false;
+        };
+        self.cluster.keep_as_backup(copies.remove(chosen));
+        self.repairs.count("copies of running nodes");
+        true
+    }
+
     /// Damages a node, unless the damage is allowed to lose acknowledged writes.
     pub(super) fn damage(&mut self, node: u64, damage: Damage) {
-        let is_restore = damage == Damage::Restored;
-        if !self.may_damage(node) || (is_restore && !self.is_restore_detectable(node)) {
+        let is_allowed = self.may_damage(node)
+            && match damage {
+                Damage::Restored => self.is_restore_detectable(node),
+                Damage::RolledBack => self.choose_running_copy(node),
+                _ => true,
+            };
+        if !is_allowed {
             return self.repairs.count("skipped");
         }
         let run = self
@@ -137,13 +185,17 @@ impl Injector {
         let stage = match damage {
             Damage::Files(_) | Damage::BitFlipInUse => Stage::Suspect { run },
             Damage::Wiped | Damage::WipedAlone => Stage::Wiped,
-            Damage::Restored | Damage::IncarnationLost => Stage::Restored,
+            Damage::Restored | Damage::RolledBack | Damage::IncarnationLost => Stage::Restored,
             Damage::Unmounted => Stage::Unmounted {
                 starts: self.repairs.rng.random_range(1..10),
             },
         };
         self.cluster.damage(node, damage);
         self.repairs.met.retain(|&(a, b), _| a != node && b != node);
+        if matches!(stage, Stage::Suspect { .. } | Stage::Wiped) {
+            // The node may be replaced, and the copies would not admit its successor.
+            self.repairs.copies.clear();
+        }
         let due = self.repairs.reaction();
         self.repairs.current = Some(Repair { node, stage, due });
     }
@@ -165,6 +217,7 @@ impl Injector {
     /// it is not damaged, or whose error does not say how to repair it.
     pub(in crate::simulation) fn repair(&mut self) -> Vec<String> {
         self.watch_nodes();
+        self.copy_running_nodes();
         let mut problems = Vec::new();
         for node in 1..=self.nodes {
             let Some(error) = self.cluster.refusal(node) else {
