@@ -39,14 +39,11 @@ pub trait Queryable: StreamingStateMachine {
     /// A question about the state. Use an enum for several kinds. Like a command, a new kind may be
     /// used only once the release that introduces it is [active](crate::Node::active_release).
     ///
-    /// A query is encoded in some calls and not in others, even on a node with a replica. It must
-    /// therefore have no field that serde skips, unless it is [quick](Self::is_quick) and every node has
-    /// a replica.
-    type Query: Serialize + DeserializeOwned;
+    /// A node with a working replica passes the query and its output on as they are. Any other node
+    /// sends them through serde, so a field that serde skips arrives with its default value.
+    type Query: Serialize + DeserializeOwned + Send + Sync + 'static;
     /// The result of a query. Use a `Result` for queries that can fail.
-    ///
-    /// Like a [query](Self::Query), an output must have no field that serde skips.
-    type Output: Serialize + DeserializeOwned;
+    type Output: Serialize + DeserializeOwned + Send + 'static;
 
     /// Runs a query. The shard's commands wait until this method returns, so keep it short.
     fn query(&self, query: &Self::Query) -> Self::Output;
@@ -63,7 +60,7 @@ pub trait Queryable: StreamingStateMachine {
     /// Defaults to `false`.
     ///
     /// This affects only [`Shard::query`](crate::Shard::query) on a node with a replica. There, a quick
-    /// query runs like the closure of [`Shard::read`](crate::Shard::read). Any other query is encoded and
+    /// query runs like the closure of [`Shard::read`](crate::Shard::read). Any other query
     /// runs on another thread, which costs a few microseconds. If a quick query turns out to be slow, it
     /// stalls a worker of the runtime, and may delay the node's other shards.
     fn is_quick(query: &Self::Query) -> bool {

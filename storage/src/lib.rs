@@ -85,8 +85,6 @@ pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDig
 pub use progress::{CopyProgress, CopyStage};
 #[doc(hidden)]
 pub use runner::SimulatedWork;
-#[doc(hidden)]
-pub use shield::shield;
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

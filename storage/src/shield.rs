@@ -16,7 +16,7 @@ thread_local! {
 
 /// Calls `work` on this thread. The other tasks of a multi-threaded runtime keep running however long
 /// that takes, even if the runtime has only one worker.
-pub fn shield<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn shield<T>(work: impl FnOnce() -> T) -> T {
     // Use `block_in_place` only on a worker. It panics in a `LocalSet`, which never runs on one.
     let is_on_worker = worker_index().is_some()
         && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;

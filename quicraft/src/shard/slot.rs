@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
-use super::queries::{EncodingCost, Subscriber};
+use super::queries::Subscriber;
 use super::session::Session;
 use super::state::{Published, ShardMachine};
 use super::waiters::Waiters;
@@ -28,7 +28,6 @@ pub(crate) struct Replica {
     pub(super) log: Arc<dyn LogSizes>,
     pub(crate) published: Arc<Published>,
     pub(crate) waiters: Arc<Waiters>,
-    pub(super) encoding_cost: EncodingCost,
     /// The task that does the replica's background work, and reports a failure.
     pub(crate) _task: AbortOnDropHandle<()>,
     /// The periodic check of the files of a durable state.

@@ -1,7 +1,6 @@
 //! The cost of queries, and what happens to slow ones and to too many.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -26,6 +25,11 @@ enum Request {
     Meet(usize),
     Sleep(Duration),
     Unencodable,
+    /// Returns its value, which serde does not write.
+    Skipped {
+        #[serde(skip)]
+        value: u8,
+    },
     Panic,
 }
 
@@ -35,6 +39,10 @@ enum Output {
     Thread(String),
     #[serde(serialize_with = "refuse")]
     Unencodable(u8),
+    Skipped {
+        #[serde(skip)]
+        value: u8,
+    },
 }
 
 fn refuse<S: Serializer>(_: &u8, _: S) -> Result<S::Ok, S::Error> {
@@ -79,6 +87,7 @@ impl Queryable for Archive {
             Request::Meet(count) => meet(count),
             Request::Sleep(time) => thread::sleep(time),
             Request::Unencodable => return Output::Unencodable(7),
+            Request::Skipped { value } => return Output::Skipped { value },
             Request::Panic => panic!("on purpose"),
         }
         Output::Done
@@ -220,9 +229,11 @@ async fn query_that_outlasts_its_timeout_is_not_blamed_on_the_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_query_needs_no_encoding_and_passes_on_its_panic() {
+async fn local_query_is_never_encoded_and_passes_on_its_panic() {
     let cluster = single_node(1).await;
     let shard = archive(cluster.node(1));
+    let output = shard.query(Request::Skipped { value: 7 }).await.unwrap();
+    assert_eq!(output, Output::Skipped { value: 7 });
     let output = shard.query(Request::Unencodable).await.unwrap();
     assert_eq!(output, Output::Unencodable(7));
     let panicking = shard.clone();
@@ -230,50 +241,5 @@ async fn local_query_needs_no_encoding_and_passes_on_its_panic() {
     let panic = joined.unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref(), Some(&"on purpose"));
     shard.propose(()).await.unwrap();
-    cluster.shutdown().await.unwrap();
-}
-
-/// A state whose queries and outputs are neither `Send` nor `Sync`.
-#[derive(Default, Serialize, Deserialize)]
-struct Echo;
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "u8", into = "u8")]
-struct Unsendable(Rc<u8>);
-
-impl From<u8> for Unsendable {
-    fn from(number: u8) -> Self {
-        Self(Rc::new(number))
-    }
-}
-
-impl From<Unsendable> for u8 {
-    fn from(value: Unsendable) -> Self {
-        *value.0
-    }
-}
-
-impl StateMachine for Echo {
-    type Command = ();
-    type Response = ();
-
-    fn apply(&mut self, (): ()) {}
-}
-
-impl Queryable for Echo {
-    type Query = Unsendable;
-    type Output = Unsendable;
-
-    fn query(&self, query: &Unsendable) -> Unsendable {
-        query.clone()
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn query_and_output_need_not_be_send() {
-    let configure = |node: NodeBuilder| node.shards::<Echo>("echo", 1).queries::<Echo>();
-    let cluster = TestCluster::start(1, configure).await.unwrap();
-    let shard = cluster.node(1).shards::<Echo>("echo").unwrap().for_key("");
-    assert_eq!(shard.query(7.into()).await.unwrap(), 7.into());
     cluster.shutdown().await.unwrap();
 }
