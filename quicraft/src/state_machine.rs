@@ -19,9 +19,10 @@ const NO_APPLY: &str = "the state machine implements neither `apply` nor `apply_
 ///
 /// Snapshots are made with serde. The state must round-trip through serde_json, except that maps
 /// may have keys of any type. In particular, it must not contain `Some(None)` or `Some(())`,
-/// or be nested more than 136 levels deep. A snapshot that would not restore the serialized fields
-/// is [refused](crate::Node::snapshot_errors). A field with `#[serde(skip)]` is reset whenever a
-/// snapshot is loaded, so `apply` must not depend on it.
+/// or be nested more than 136 levels deep. A snapshot that would not restore the serialized fields,
+/// or would lose a field with `#[serde(skip_serializing)]`, is
+/// [refused](crate::Node::snapshot_errors). serde hides a field with `#[serde(skip)]` completely. It
+/// is reset whenever a snapshot is loaded, so `apply` must not depend on it.
 ///
 /// Replicas are [compared](crate::Node::compare_replicas) through serde too. The order of a `Vec`
 /// counts, so sort the entries of a `HashMap` if you serialize them as one.
@@ -199,7 +200,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
 
     /// Returns whether a snapshot may be loaded although this type ignores its data in a field with
     /// the name `field`. Defaults to `false`, so that such a snapshot stops the shard on this node.
-    /// Return `true` for a field that you have removed on purpose.
+    /// Return `true` for a field that you have removed on purpose, or that the type still reads but
+    /// no longer writes.
     ///
     /// A field that is zero, `false`, `None` or empty has no data, and is always ignored.
     fn may_ignore(field: &str) -> bool {
@@ -329,7 +331,8 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     /// Returns the digest with which [replicas are compared](crate::Node::compare_replicas).
     /// Defaults to `None`, so that they are not compared. Commands wait until this method returns.
     ///
-    /// If equal states always save the same bytes, pass a [checkpoint](Self::checkpoint) and
+    /// Equal databases may save different bytes, so Quicraft cannot derive a digest by itself. If
+    /// equal states always save the same bytes, pass a [checkpoint](Self::checkpoint) and
     /// [`save`](Self::save) to [`Digest::of_stream`]. That may run while a snapshot is being saved.
     ///
     /// # Errors
@@ -432,7 +435,9 @@ impl<S: StateMachine> StreamingStateMachine for S {
         // Write before verifying, because verifying needs a second copy of the state. When the size
         // is only being measured, the write usually fails at the size limit first.
         output.write_all(checkpoint.unverified())?;
-        checkpoint.verify().map_err(io::Error::other)?;
+        checkpoint
+            .verify_all(S::may_ignore)
+            .map_err(io::Error::other)?;
         Ok(())
     }
 

@@ -1,5 +1,9 @@
 //! Encodes application values of any size, such as the state of a state machine.
 
+mod skipped;
+mod unread;
+mod unwritten;
+
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -63,12 +67,26 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
         self.verify_with(Self::decode)
     }
 
+    /// Works like [`Self::verify`], but also refuses to lose a field that `T` reads and never writes,
+    /// unless `may_ignore` returns `true` for the field's name. This function is public only so that
+    /// Quicraft's other crates can use it.
+    #[doc(hidden)]
+    pub fn verify_all(self, may_ignore: fn(&str) -> bool) -> Result<Bytes, CodecError> {
+        let mut all_written = Ok(());
+        let bytes = self.verify_with(|bytes| {
+            let (value, unread) = unread::decode(bytes)?;
+            all_written = unwritten::check(&value, unread, may_ignore);
+            Ok(value)
+        })?;
+        all_written.map(|()| bytes)
+    }
+
     /// Works like [`Self::verify`] for a value that will be decoded by `decode`. This function is
     /// public only so that Quicraft's other crates can use it.
     #[doc(hidden)]
     pub fn verify_with(
         self,
-        decode: fn(&[u8]) -> Result<T, CodecError>,
+        decode: impl FnOnce(&[u8]) -> Result<T, CodecError>,
     ) -> Result<Bytes, CodecError> {
         let reason = match decode(&self.bytes) {
             Ok(value) if has_digest(&value, self.digest) => {

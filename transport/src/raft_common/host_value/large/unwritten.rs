@@ -1,0 +1,172 @@
+//! Finds a field that a type reads but never writes, as `#[serde(skip_serializing)]` causes.
+//!
+//! A round trip cannot show that loss, because both values are compared through `Serialize`. serde
+//! does not reveal a field with `#[serde(skip)]`, nor the fields of a struct that has or is a
+//! flattened field, nor those inside a tagged or untagged enum.
+
+use serde::Serialize;
+
+use super::skipped::skipped_in;
+use super::unread::Unread;
+use crate::raft_common::codec::CodecError;
+
+/// Checks that each field which was `unread` when `value` was decoded has been left out only
+/// because of its value, or may be ignored.
+pub(super) fn check<T: Serialize>(
+    value: &T,
+    mut unread: Vec<Unread>,
+    may_ignore: fn(&str) -> bool,
+) -> Result<(), CodecError> {
+    unread.retain(|field| !field.names.iter().any(|name| may_ignore(name)));
+    if unread.is_empty() {
+        return Ok(());
+    }
+
+    let skipped = skipped_in(value).unwrap_or_default();
+    for Unread { owner, names } in unread {
+        // A struct that is never written is only a way to read another type, as with `from`.
+        if let Some(skipped) = skipped.get(owner)
+            && !names.iter().any(|name| skipped.contains(name))
+        {
+            let field = format!("{owner}.{}", names.join(" or "));
+            return Err(CodecError::UnwrittenField { field });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::net::IpAddr;
+    use std::time::Duration;
+
+    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
+
+    use super::super::LargeValue;
+    use super::*;
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct User {
+        #[serde(alias = "login")]
+        name: String,
+        #[serde(skip_serializing)]
+        #[expect(dead_code, reason = "only serde uses it")]
+        hash: Option<String>,
+    }
+
+    fn lost_with<T: Serialize + DeserializeOwned>(
+        value: &T,
+        may_ignore: fn(&str) -> bool,
+    ) -> Option<String> {
+        match LargeValue::encode(value).unwrap().verify_all(may_ignore) {
+            Ok(_) => None,
+            Err(CodecError::UnwrittenField { field }) => Some(field),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    fn lost<T: Serialize + DeserializeOwned>(value: &T) -> Option<String> {
+        lost_with(value, |_| false)
+    }
+
+    #[test]
+    fn field_that_is_never_written_is_found_at_any_depth() {
+        #[derive(Serialize, Deserialize)]
+        enum Account {
+            Wrapped(User),
+            Inline {
+                #[serde(default, skip_serializing)]
+                pin: u16,
+            },
+        }
+
+        assert_eq!(lost(&User::default()).unwrap(), "User.hash");
+        let nested = BTreeMap::from([(1, vec![Some(Account::Wrapped(User::default()))])]);
+        assert_eq!(lost(&nested).unwrap(), "User.hash");
+        assert_eq!(lost(&Account::Inline { pin: 7 }).unwrap(), "Account.pin");
+        assert_eq!(lost(&Vec::<User>::new()), None);
+        assert_eq!(lost_with(&User::default(), |name| name == "hash"), None);
+    }
+
+    #[test]
+    fn aliases_and_fields_that_are_skipped_by_value_are_not_lost() {
+        #[derive(Default, Serialize, Deserialize)]
+        #[serde(rename_all = "camelCase", deny_unknown_fields)]
+        struct Note {
+            #[serde(alias = "a", alias = "z")]
+            full_text: String,
+            #[serde(alias = "author", skip_serializing_if = "Option::is_none")]
+            owner: Option<u8>,
+            #[serde(skip)]
+            _cache: u8,
+        }
+
+        #[derive(Serialize, Deserialize)]
+        enum Event {
+            Tagged {
+                #[serde(default, skip_serializing_if = "Vec::is_empty")]
+                tags: Vec<u8>,
+            },
+        }
+
+        let note = |owner| Note {
+            owner,
+            ..Note::default()
+        };
+        assert_eq!(lost(&[note(None), note(Some(1))]), None);
+        assert_eq!(lost(&[note(Some(1)), note(None)]), None);
+        assert_eq!(lost(&Event::Tagged { tags: Vec::new() }), None);
+    }
+
+    #[test]
+    fn other_representations_raise_no_alarm() {
+        #[derive(Default, Serialize, Deserialize)]
+        struct Inner {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            limit: Option<u8>,
+        }
+
+        #[derive(Default, Serialize, Deserialize)]
+        struct Flat {
+            #[serde(flatten)]
+            inner: Inner,
+            nested: Inner,
+        }
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type", content = "value")]
+        enum Adjacent {
+            Empty,
+            Full { inner: Inner },
+        }
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(from = "Stored")]
+        struct Current {
+            total: u8,
+        }
+
+        #[derive(Deserialize)]
+        struct Stored {
+            total: Option<u8>,
+            sum: Option<u8>,
+        }
+
+        impl From<Stored> for Current {
+            fn from(stored: Stored) -> Self {
+                let total = stored.total.or(stored.sum).unwrap_or(0);
+                Self { total }
+            }
+        }
+
+        assert_eq!(lost(&Flat::default()), None);
+        assert_eq!(lost(&Adjacent::Empty), None);
+        let inner = Inner::default();
+        assert_eq!(lost(&Adjacent::Full { inner }), None);
+        assert_eq!(lost(&Current { total: 1 }), None);
+        let address = IpAddr::from([127, 0, 0, 1]);
+        assert_eq!(lost(&(Duration::ZERO, 1..2, address, u128::MAX)), None);
+    }
+}
