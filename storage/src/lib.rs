@@ -63,6 +63,7 @@ pub mod limits;
 mod lock;
 pub mod log_store;
 mod machine;
+mod pacer;
 mod progress;
 #[doc(hidden)]
 pub mod restart;
@@ -82,6 +83,8 @@ pub use error::StorageError;
 #[doc(hidden)]
 pub use machine::ReadError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
+#[doc(hidden)]
+pub use pacer::Pacer;
 pub use progress::{CopyProgress, CopyStage};
 #[doc(hidden)]
 pub use runner::SimulatedWork;

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use super::controller::Controller;
 use super::evidence::keep_history;
-use super::inspection::comparisons::compare_periodically;
 use super::join::{MetaStartup, join, second_cluster};
 use super::members::formation::Formation;
 use super::members::own_address::announce_address;
@@ -215,7 +214,6 @@ impl ClusterRuntime {
         ));
         cluster.spawn(releases::offer_until_active(Arc::clone(cluster)));
         cluster.spawn(keep_history(Arc::clone(cluster)));
-        cluster.spawn(compare_periodically(Arc::clone(&cluster.local)));
 
         let formation = Formation {
             cluster: Arc::clone(cluster),

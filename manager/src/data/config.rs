@@ -201,11 +201,13 @@ pub struct RaftManagerConfig {
     /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by
     /// itself once every node runs it. Defaults to `false`. Use the same setting on all nodes.
     pub activates_releases: bool,
-    /// The shortest pause between two [comparisons](crate::RaftManager::compare_replicas) that this
-    /// node starts in the background, or `None` to start none. Defaults to `None`.
+    /// The pause between the routine [comparisons](crate::RaftManager::compare_replicas) that this
+    /// node starts in the background, or `None` to start no comparisons at all. Defaults to 30 s, and
+    /// applies to groups that [provide digests](crate::GroupSpec::digests).
     ///
-    /// Each comparison covers one group that has changed. The pause is shorter just after the node
-    /// has started, and longer if digests would otherwise take more than 1 % of the time.
+    /// Each comparison covers one group. Groups that have applied commands are compared sooner, as
+    /// far as that takes no more than 0.1 % of one core. The pause is longer if digests would
+    /// otherwise take more than 1 % of the time.
     pub compare_interval: Option<Duration>,
     /// Whether the leaders are [balanced](crate::RaftManager::balance) automatically after nodes
     /// have joined, left or restarted. Defaults to `false`. A cluster with a [replication
@@ -258,7 +260,7 @@ impl Default for RaftManagerConfig {
             log_retention_bytes: 1 << 30,
             backlog_bytes_max: 128 << 20,
             activates_releases: false,
-            compare_interval: None,
+            compare_interval: Some(Duration::from_secs(30)),
             balances_leaders: false,
             rebalance_delay: Duration::from_secs(10),
             moves_per_node_max: 2,
@@ -431,7 +433,7 @@ mod tests {
         assert_eq!(config.log_retention_bytes, 1 << 30);
         assert_eq!(config.backlog_bytes_max, 128 << 20);
         assert!(!config.activates_releases);
-        assert_eq!(config.compare_interval, None);
+        assert_eq!(config.compare_interval, Some(Duration::from_secs(30)));
     }
 
     #[test]

@@ -139,7 +139,10 @@ where
             }
             method::DIGEST => {
                 let step = decoded(&body)?;
-                let response = self.raft.participant.serve_peer(&step, version, deadline);
+                let response = self
+                    .raft
+                    .participant
+                    .serve_peer(&step, from, version, deadline);
                 encoded(&response.boxed().await)
             }
             method::QUERY => return self.query(body, from, deadline).boxed().await,

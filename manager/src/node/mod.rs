@@ -1,5 +1,6 @@
 //! The parts that concern all groups on this node, whether or not it belongs to a cluster.
 
+pub(crate) mod comparisons;
 pub(crate) mod directory;
 pub(crate) mod group_table;
 pub(crate) mod leaders;

@@ -22,9 +22,6 @@ use crate::{DurableStateMachine, Queryable, StreamingStateMachine};
 /// that one slow request does not hold up the others.
 const SESSIONS: SessionLimits = SessionLimits::new(256, 1 << 16);
 
-/// Three nodes compare 16 shards in three minutes, and 1,000 shards in three hours.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-
 /// Configures a node, from [`Node::builder`](crate::Node::builder). Use the same settings at every
 /// start.
 ///
@@ -62,7 +59,6 @@ impl NodeBuilder {
         let mut manager = RaftManagerConfig::adaptive();
         manager.activates_releases = true;
         manager.balances_leaders = true;
-        manager.compare_interval = Some(COMPARE_INTERVAL);
         Self {
             directory: DataDirectory(directory),
             credentials: None,
@@ -240,8 +236,7 @@ impl NodeBuilder {
     }
 
     /// Changes the manager's settings, such as the reserve of free disk space. Unlike a standalone
-    /// manager, a node uses adaptive timing, switches releases and balances leaders by itself, and
-    /// compares the replicas of one shard every 30 s.
+    /// manager, a node uses adaptive timing, and switches releases and balances leaders by itself.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);
         self

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft::manager::health::Reason;
@@ -53,6 +54,10 @@ impl Queryable for Users {
 fn on_request(node: NodeBuilder) -> NodeBuilder {
     let node = node.configure_manager(|config| config.compare_interval = None);
     node.shards::<Users>("users", 1).queries::<Users>()
+}
+
+fn with_fixed_leader(node: NodeBuilder) -> NodeBuilder {
+    on_request(node).configure_manager(|config| config.balances_leaders = false)
 }
 
 fn name() -> GroupName {
@@ -285,18 +290,69 @@ async fn replica_that_has_stopped_is_rebuilt_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_without_a_majority_are_reported_and_keep_serving() {
-    let cluster = TestCluster::start(3, on_request).await.unwrap();
+async fn clients_see_one_replica_while_there_is_no_majority() {
+    let mut cluster = TestCluster::start(3, with_fixed_leader).await.unwrap();
+    transfer(cluster.node(1), &name(), 1).await;
     for node in cluster.nodes() {
         damage(node).await;
     }
-    assert_eq!(compare(cluster.node(1)).await.differing().len(), 3);
+    assert_eq!(compare(cluster.node(2)).await.differing().len(), 3);
     for node in cluster.nodes() {
-        assert_eq!(mismatch(node), Some(false));
-        users(node).read(|_| ()).await.unwrap();
+        assert_eq!(mismatch(node), Some(node.id() != 1));
+        assert_eq!(users(node).read(|_| ()).await.is_ok(), node.id() == 1);
+        assert_eq!(users(node).query(()).await.unwrap(), 1);
+        assert_eq!(users(node).propose("bob".to_owned()).await.unwrap(), 1);
     }
-    let error = cluster.shutdown().await.unwrap_err();
-    assert_error(&error, ErrorKind::ShardFailed, "none has a majority");
+
+    // Neither a restart nor an election lets another replica respond.
+    cluster.restart(2).await.unwrap();
+    cluster.stop(1).await.unwrap();
+    eventually(|| leader(cluster.node(2)).is_some_and(|leader| leader != 1)).await;
+    assert_eq!(compare(cluster.node(2)).await.differing().len(), 2);
+    for node in cluster.nodes() {
+        let shard = users(node).with_timeout(Duration::from_secs(1));
+        shard.propose("eve".to_owned()).await.unwrap_err();
+        shard.query(()).await.unwrap_err();
+    }
+    cluster.restart(1).await.unwrap();
+    assert_eq!(users(cluster.node(2)).query(()).await.unwrap(), 1);
+
+    // The operator may still choose a suspended replica.
+    for id in [1, 2] {
+        let rebuilt = cluster.node(1).rebuild_replica_from(&name(), id, 3).await;
+        rebuilt.unwrap();
+    }
+    assert_eq!(users(cluster.node(1)).query(()).await.unwrap(), 3);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suspended_replica_serves_again_once_a_majority_agrees_with_it() {
+    let mut cluster = TestCluster::start(3, with_fixed_leader).await.unwrap();
+    cluster.stop(3).await.unwrap();
+    transfer(cluster.node(1), &name(), 1).await;
+    damage(cluster.node(1)).await;
+    assert_eq!(compare(cluster.node(1)).await.differing().len(), 2);
+    users(cluster.node(2)).read(|_| ()).await.unwrap_err();
+
+    cluster.restart(3).await.unwrap();
+    cluster.node(3).wait_until_ready(PATIENCE).await.unwrap();
+    users(cluster.node(3)).read(|_| ()).await.unwrap();
+    cluster.compare_replicas().await.unwrap_err();
+    users(cluster.node(2)).read(|_| ()).await.unwrap();
+    assert_eq!(mismatch(cluster.node(1)), Some(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_commands_are_compared_without_waiting_for_the_interval() {
+    // Routine comparisons would need over ten minutes for this many shards.
+    let cluster = TestCluster::start(3, |node| node.shards::<Users>("users", 64));
+    let cluster = cluster.await.unwrap();
+    let shard = users(cluster.node(3));
+    let damaged = shard.read(|state| state.damage.store(3, Ordering::Relaxed));
+    damaged.await.unwrap();
+    shard.propose("ann".to_owned()).await.unwrap();
+    eventually(|| mismatch(cluster.node(3)) == Some(true)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

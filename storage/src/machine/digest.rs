@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
@@ -109,6 +110,7 @@ pub struct Digests(Arc<Shared>);
 struct Shared {
     stage: watch::Sender<Stage>,
     suspicion: Suspicion,
+    last_command: AtomicU64,
 }
 
 impl Digests {
@@ -116,7 +118,19 @@ impl Digests {
         Self(Arc::new(Shared {
             stage: watch::Sender::default(),
             suspicion,
+            last_command: AtomicU64::new(0),
         }))
+    }
+
+    /// Returns the index of the last command that the state machine has applied from the log since it
+    /// was opened, or 0 if there is none.
+    #[doc(hidden)]
+    pub fn last_command(&self) -> u64 {
+        self.0.last_command.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_command(&self, index: u64) {
+        self.0.last_command.store(index, Ordering::Relaxed);
     }
 
     /// Requests a digest at the first blank entry after the index `after`, instead of any earlier

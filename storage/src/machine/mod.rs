@@ -446,6 +446,7 @@ where
             let response = match entry.payload {
                 EntryPayload::Blank => C::R::default(),
                 EntryPayload::Normal(command) => {
+                    self.0.digests.record_command(index);
                     let apply = || applied.state.apply(index, command).map_err(redact);
                     catch_panic(apply).map_err(|source| {
                         self.fail(StorageError::Apply {

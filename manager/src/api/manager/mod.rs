@@ -41,6 +41,7 @@ use crate::data::config::{InvalidConfig, RaftManagerConfig};
 use crate::data::error::ClusterError;
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::lock::lock;
+use crate::node::comparisons::compare_periodically;
 use crate::node::directory::{ClusterSlot, Directory, Progress};
 use crate::node::group_table::{GroupTable, Hosted};
 use crate::node::leaders::{self, resign_while_unfit};
@@ -146,6 +147,10 @@ impl RaftManager {
         local
             .watcher
             .spawn(resign_while_unfit(Arc::downgrade(&local)));
+        if let Some(interval) = local.config.compare_interval {
+            let comparisons = compare_periodically(Arc::downgrade(&local), interval);
+            local.watcher.spawn(comparisons);
+        }
         Ok(Self { shared })
     }
 

@@ -101,10 +101,10 @@ pub enum RequestError {
         /// The group's name.
         group: GroupName,
     },
-    /// This node's replica [differs from the majority](crate::Comparison::outvoted). The request
-    /// had no effect, and another node can serve it.
+    /// This node's replica [differs](crate::Comparison::outvoted) from the majority or, while there is
+    /// none, from the replica that serves. The request had no effect, and another node can serve it.
     #[error(
-        "group {group}: the replica on node {node} differs from the majority; use another node, \
+        "group {group}: the replica on node {node} differs from the others; use another node, \
          and call rebuild_replica or run `quicraft rebuild {group} {node}`"
     )]
     Outvoted {

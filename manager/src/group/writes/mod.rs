@@ -84,7 +84,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         self.raft.origin.check_cluster_as_leader()?;
         // Refuse writes on an outvoted replica, because the response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
-            let text = "its replica differs from the majority, so it is stepping down";
+            let text = "its replica differs from the others, so it does not serve";
             return Err(MemberError::NotNow(text.to_owned()));
         }
 

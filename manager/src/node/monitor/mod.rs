@@ -36,7 +36,6 @@ use crate::node::directory::Directory;
 use crate::node::local_groups::LocalGroups;
 use crate::node::many::{Scan, scan_interval};
 use crate::observation::clock::ClusterClock;
-use crate::observation::compare::Doubt;
 use crate::observation::peers::{Condition, Disk, Table, Trouble};
 use crate::requests::control::{self, method};
 use crate::requests::forward::link_problem;
@@ -563,10 +562,11 @@ impl Monitor {
         let mut verdict = Verdict::default();
         if !health.is_ready() {
             let table = self.local().peers.table();
+            let barred = self.local().findings.barred();
             let outvoted: Vec<_> = cluster
                 .groups
                 .iter()
-                .filter(|(_, group)| table.is_outvoted(self.me, group.id))
+                .filter(|(_, group)| barred.contains(&group.id))
                 .map(|(name, _)| name.clone())
                 .collect();
             let situation = Situation {
@@ -627,10 +627,8 @@ impl State {
             let worst = troubles.entry(id).or_insert(trouble);
             *worst = trouble.max(*worst);
         };
-        for (id, doubt) in local.findings.own_doubts() {
-            if doubt == Doubt::Outvoted {
-                add_trouble(id, Trouble::Outvoted);
-            }
+        for id in local.findings.barred() {
+            add_trouble(id, Trouble::Outvoted);
         }
         for &id in &self.spared {
             add_trouble(id, Trouble::Full);

@@ -47,6 +47,8 @@ pub(super) enum SkipReason {
     OtherEntry,
     #[error("it is outvoted, and no other voter can confirm its state")]
     Unconfirmed,
+    #[error("it does not serve, so the others must not follow it")]
+    NotServing,
     /// The call to the member has failed, with this message.
     #[error("{0}")]
     CallFailed(String),
@@ -124,7 +126,8 @@ impl Comparison {
     /// Returns the nodes whose replicas differ from the one that a majority of the voters has, and
     /// those whose digest has failed although it has succeeded on a majority. These replicas stop
     /// serving, except in the `meta` group. Without such a majority, there is no way to tell which one
-    /// is wrong.
+    /// is wrong. The replicas that differ from the leader's are then *suspended*: they stop serving
+    /// too, but may still turn out to be right.
     pub fn outvoted(&self) -> BTreeSet<u64> {
         let majority = self.majority();
         let mut outvoted =
@@ -204,6 +207,45 @@ impl Comparison {
         }
     }
 
+    /// Leaves out a `leader` that does not serve, unless there is a majority. The members would
+    /// otherwise be [suspended](Self::suspends) for differing from it, and none would serve.
+    pub(super) fn withdraw(&mut self, leader: u64) {
+        if self.majority().is_none() && self.digests.remove(&leader).is_some() {
+            self.skipped
+                .insert(leader, SkipReason::NotServing.to_string());
+        }
+    }
+
+    /// Returns whether a disputed `member` must stop serving, or `None` if that stays as it is.
+    /// Clients have had their responses from the `leader`, so its state is the one that they keep
+    /// seeing.
+    pub(super) fn suspends(&self, member: u64, leader: u64) -> Option<bool> {
+        let own = self.digests.get(&member)?;
+        let leaders = self.digests.get(&leader)?;
+        if member == leader {
+            None
+        } else if own == leaders {
+            Some(false)
+        } else if self.differing().contains(&member) {
+            Some(true)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether comparing again would show nothing new about `member`. That is not so if it
+    /// was left out, or if no other member provided a digest of its release.
+    pub(super) fn has_examined(&self, member: u64) -> bool {
+        let Some(own) = self.digests.get(&member) else {
+            return self.failed().contains(&member);
+        };
+        let is_alone = self.digests.len() + self.skipped.len() == 1;
+        let is_peer = |(&node, digest): (&u64, &ReplicaDigest)| {
+            node != member && digest.release == own.release
+        };
+        is_alone || self.digests.iter().any(is_peer)
+    }
+
     /// Returns the evidence against the members after this comparison, given the evidence `before`.
     ///
     /// A difference counts until the member agrees with a majority, so it is not forgotten while the
@@ -259,7 +301,7 @@ impl Comparison {
         self.skipped.retain(|_, reason| reason != NO_DIGEST);
     }
 
-    fn has_no_digest(&self, node: u64) -> bool {
+    pub(super) fn has_no_digest(&self, node: u64) -> bool {
         self.skipped
             .get(&node)
             .is_some_and(|reason| reason == NO_DIGEST)
@@ -499,6 +541,46 @@ mod tests {
             // Node 5 has left the group.
             let outvoted = still_outvoted(&of(digests), &[3, 5].into());
             assert!(outvoted.into_iter().eq(stays.then_some(3)), "{digests:?}");
+        }
+    }
+
+    /// Protocol rule M8: node 1 leads.
+    #[test]
+    fn without_a_majority_only_replicas_equal_to_the_leader_serve() {
+        for (digests, expected) in [
+            (
+                [11, 12, 13, 11],
+                [None, Some(true), Some(true), Some(false)],
+            ),
+            ([11, 12, 0, 1], [None, Some(true), None, None]),
+            ([11, 22, 23, 0], [None, Some(true), Some(true), None]),
+            ([11, 22, 0, 0], [None; 4]),
+            ([0, 12, 13, 0], [None; 4]),
+        ] {
+            let suspended = [1, 2, 3, 4].map(|member| of(digests).suspends(member, 1));
+            assert_eq!(suspended, expected, "{digests:?}");
+        }
+    }
+
+    #[test]
+    fn leader_that_does_not_serve_suspends_nobody_but_can_join_a_majority() {
+        let mut undecided = of([11, 12, 13, 0]);
+        undecided.withdraw(1);
+        assert_eq!(undecided.suspends(2, 1), None);
+        let mut decided = of([11, 11, 13, 0]);
+        decided.withdraw(1);
+        assert_eq!(decided, of([11, 11, 13, 0]));
+    }
+
+    #[test]
+    fn member_is_examined_only_with_another_of_its_release() {
+        for (digests, is_examined) in [
+            ([11, 11, 0, 0], true),
+            ([1, 1, 1, 1], true),
+            ([21, 11, 11, 0], false),
+            ([0, 11, 11, 0], false),
+        ] {
+            assert_eq!(of(digests).has_examined(1), is_examined, "{digests:?}");
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Doubt {
     #[default]
     None,
-    /// The replica differs from another one. It may be the right one, and keeps serving.
+    /// The replica differs from another one. It may be the right one.
     Disputed,
     /// The replica's digest has failed, but too few others have succeeded to outvote it.
     Damaged,

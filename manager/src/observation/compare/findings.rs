@@ -3,6 +3,10 @@
 //! A restart loads the same wrong state again, so the evidence against this node's own replicas is
 //! also stored in a file. The findings about other nodes are rebuilt by later comparisons.
 //!
+//! While no majority decides a difference, the replicas that differ from the leader's are *suspended*.
+//! They refuse requests like outvoted ones, so that clients see only one state. They remain merely
+//! disputed, so nothing deletes them in favour of the one that serves.
+//!
 //! A replica of the meta group is never more than [disputed](Doubt::Disputed). It cannot be rebuilt,
 //! and a node that could not read it could neither start nor be recovered. A wrong verdict on that group
 //! therefore only moves its leader.
@@ -11,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use quicraft_storage::Digests;
 use quicraft_transport::task::spawn_blocking_on;
 use quicraft_transport::{GroupId, IncarnationError, StoppedIncarnation, TransportHandle};
 use tokio::time::Instant;
@@ -33,6 +38,9 @@ const SUFFIXES: [(Doubt, &str); 3] = [
     (Doubt::Outvoted, ""),
 ];
 
+/// The end of a second line for a replica that is suspended. Versions up to 0.1.6 skip that line.
+const SUSPENDED: &str = " suspended";
+
 /// The results of comparisons on this node.
 #[derive(Debug)]
 pub(crate) struct Findings {
@@ -50,6 +58,8 @@ struct State {
     mismatches: BTreeMap<GroupId, Mismatch>,
     /// The evidence against this node's replicas, including those that are not open.
     own: BTreeMap<GroupId, Doubt>,
+    /// The IDs of the groups in which this node's replica is suspended.
+    suspended: BTreeSet<u64>,
     /// The time spent on digests since the last call of [`Findings::take_spent`].
     spent: Duration,
 }
@@ -60,8 +70,20 @@ pub(crate) struct Replica {
     pub(crate) name: GroupName,
     /// The time of the latest comparison or attempt.
     pub(crate) tried: Option<Instant>,
-    /// The log index of the latest comparison, unless there is a known mismatch.
+    /// The log index of the latest comparison that has examined this replica, unless there is a known
+    /// mismatch.
     pub(crate) matched: Option<u64>,
+    /// Whether the state had a digest in the latest comparison, or there has been none.
+    has_digest: bool,
+    digests: Digests,
+}
+
+impl Replica {
+    /// Returns whether the replica has applied commands that no comparison has covered. That includes
+    /// those that it has replayed when it was opened.
+    pub(crate) fn has_new_commands(&self) -> bool {
+        self.digests.last_command() > self.matched.unwrap_or(0)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +157,10 @@ fn parse_line(line: &str) -> Option<(GroupId, Doubt)> {
     })
 }
 
+fn parse_suspended(line: &str) -> Option<u64> {
+    line.strip_suffix(SUSPENDED)?.parse().ok()
+}
+
 fn format_line((id, doubt): (&GroupId, &Doubt)) -> Option<String> {
     let (_, suffix) = SUFFIXES.iter().find(|(listed, _)| listed == doubt)?;
     Some(format!("{}{suffix}\n", id.get()))
@@ -180,6 +206,7 @@ impl Findings {
             meta: OnceLock::new(),
             state: Mutex::new(State {
                 own: text.lines().filter_map(parse_line).collect(),
+                suspended: text.lines().filter_map(parse_suspended).collect(),
                 ..State::default()
             }),
             written: tokio::sync::Mutex::new(text),
@@ -205,12 +232,14 @@ impl Findings {
     }
 
     /// Registers a replica that provides digests. Returns the evidence against it from its last run.
-    pub(crate) fn open(&self, id: GroupId, name: &GroupName) -> Doubt {
+    pub(crate) fn open(&self, id: GroupId, name: &GroupName, digests: Digests) -> Doubt {
         let mut state = lock(&self.state);
         let replica = Replica {
             name: name.clone(),
             tried: None,
             matched: None,
+            has_digest: true,
+            digests,
         };
         state.replicas.insert(id, replica);
 
@@ -228,21 +257,32 @@ impl Findings {
             let mut state = lock(&self.state);
             state.replicas.remove(&id);
             state.own.remove(&id);
+            state.suspended.remove(&id.get());
             state.replace(id, None);
         }
         self.store().await;
     }
 
-    /// Records a comparison, and returns the evidence against this node's replica. Call
-    /// [`Findings::store`] afterwards.
-    pub(crate) fn record(&self, id: GroupId, comparison: &Comparison) -> Doubt {
+    /// Records a comparison that `leader` has run, and returns the evidence against this node's
+    /// replica. Call [`Findings::store`] afterwards.
+    pub(crate) fn record(&self, id: GroupId, comparison: &Comparison, leader: u64) -> Doubt {
+        let me = self.me();
         let mut doubts = comparison.doubts(&self.doubts_in(id));
-        if self.is_meta(&comparison.group) {
+        let is_meta = self.is_meta(&comparison.group);
+        if is_meta {
             for doubt in doubts.values_mut() {
                 *doubt = Doubt::Disputed;
             }
         }
-        let own = doubts.get(&self.me()).copied();
+        let own = doubts.get(&me).copied();
+        let is_leader_wrong = doubts.get(&leader).is_some_and(|doubt| doubt.is_wrong());
+        let is_suspended = match own {
+            None => Some(false),
+            Some(Doubt::Disputed) if !is_meta && !is_leader_wrong => {
+                comparison.suspends(me, leader)
+            }
+            Some(_) => None,
+        };
         let mismatch = Mismatch::of(&comparison.group, doubts);
 
         let mut state = lock(&self.state);
@@ -252,10 +292,17 @@ impl Findings {
             return own.unwrap_or_default();
         };
         replica.tried = Some(Instant::now());
-        replica.matched = match mismatch {
-            Some(_) => None,
-            None => Some(comparison.index),
-        };
+        replica.has_digest = !comparison.has_no_digest(me);
+        if mismatch.is_some() {
+            replica.matched = None;
+        } else if comparison.has_examined(me) {
+            replica.matched = Some(comparison.index);
+        }
+        if is_suspended == Some(true) {
+            state.suspended.insert(id.get());
+        } else if is_suspended == Some(false) {
+            state.suspended.remove(&id.get());
+        }
         match own {
             Some(doubt) => state.own.insert(id, doubt),
             None => state.own.remove(&id),
@@ -277,11 +324,7 @@ impl Findings {
     /// Writes the evidence against this node's replicas to the disk, if it has changed.
     pub(crate) async fn store(&self) {
         let mut written = self.written.lock().await;
-        let text: String = lock(&self.state)
-            .own
-            .iter()
-            .filter_map(format_line)
-            .collect();
+        let text = lock(&self.state).text();
         if text == *written {
             return;
         }
@@ -296,6 +339,12 @@ impl Findings {
             // The runtime is shutting down.
             Err(_) => {}
         }
+    }
+
+    /// Returns the IDs of the open groups in which this node's replica must not serve, because it is
+    /// outvoted or suspended.
+    pub(crate) fn barred(&self) -> BTreeSet<u64> {
+        lock(&self.state).barred()
     }
 
     /// Returns the nodes that are known to be outvoted in a group, and so should not lead it.
@@ -348,19 +397,19 @@ impl Findings {
         }
         if node == self.me() {
             state.own.remove(&id);
+            state.suspended.remove(&id.get());
         }
     }
 
     /// Returns the reason for the health report, if any replicas differ.
     pub(crate) fn reason(&self) -> Option<Reason> {
         let state = lock(&self.state);
-        let is_outvoted_here =
-            |mismatch: &Mismatch| mismatch.doubts.get(&self.me()) == Some(&Doubt::Outvoted);
-        // The groups in which this node is outvoted sort first, and the name breaks ties.
-        let first = state
+        let barred = state.barred();
+        // The groups in which this node does not serve sort first, and the name breaks ties.
+        let (id, first) = state
             .mismatches
-            .values()
-            .min_by_key(|mismatch| (!is_outvoted_here(mismatch), &mismatch.name))?;
+            .iter()
+            .min_by_key(|(id, mismatch)| (!barred.contains(&id.get()), &mismatch.name))?;
         let difference = first.describe(self.is_meta(&first.name));
         let mut groups: Vec<_> = state
             .mismatches
@@ -371,15 +420,19 @@ impl Findings {
         Some(Reason::ReplicasDiffer {
             groups,
             detail: format!("in {}, {difference}", first.name),
-            is_outvoted: is_outvoted_here(first),
+            is_outvoted: barred.contains(&id.get()),
         })
     }
 
-    /// Returns the replicas that provide digests.
-    pub(crate) fn replicas(&self) -> Vec<(GroupId, Replica)> {
+    /// Returns the replicas that provide digests, and that `is_wanted` accepts.
+    pub(crate) fn replicas(
+        &self,
+        is_wanted: &dyn Fn(GroupId, &Replica) -> bool,
+    ) -> Vec<(GroupId, Replica)> {
         lock(&self.state)
             .replicas
             .iter()
+            .filter(|&(&id, replica)| replica.has_digest && is_wanted(id, replica))
             .map(|(&id, replica)| (id, replica.clone()))
             .collect()
     }
@@ -402,6 +455,25 @@ impl Findings {
 }
 
 impl State {
+    fn barred(&self) -> BTreeSet<u64> {
+        let mut barred = self.suspended.clone();
+        for (id, &doubt) in &self.own {
+            if doubt == Doubt::Outvoted {
+                barred.insert(id.get());
+            }
+        }
+        // A group that is not open yet reports no doubt, so peers would mistake it for outvoted.
+        barred.retain(|&id| self.mismatches.contains_key(&GroupId::new(id)));
+        barred
+    }
+
+    /// Returns the contents of the [`FILE`].
+    fn text(&self) -> String {
+        let doubts = self.own.iter().filter_map(format_line);
+        let suspended = self.suspended.iter().map(|id| format!("{id}{SUSPENDED}\n"));
+        doubts.chain(suspended).collect()
+    }
+
     /// Replaces a group's mismatch and its gauges. Returns whether the mismatch has changed.
     fn replace(&mut self, id: GroupId, mismatch: Option<Mismatch>) -> bool {
         if self.mismatches.get(&id) == mismatch.as_ref() {
@@ -435,5 +507,17 @@ mod tests {
             assert_eq!(parse_line(line.trim_end()), Some((id, doubt)));
         }
         assert_eq!(parse_line("7 unknown"), None);
+    }
+
+    #[test]
+    fn suspended_replica_is_stored_as_disputed_and_on_a_line_of_its_own() {
+        let state = State {
+            own: [(GroupId::new(7), Doubt::Disputed)].into(),
+            suspended: [7].into(),
+            ..State::default()
+        };
+        assert_eq!(state.text(), "7 disputed\n7 suspended\n");
+        assert_eq!(parse_line("7 suspended"), None);
+        assert_eq!(parse_suspended("7 suspended"), Some(7));
     }
 }

@@ -15,7 +15,7 @@ mod round;
 pub(crate) use comparison::Likeness;
 pub use comparison::{Comparison, ReplicaDigest};
 pub(crate) use doubt::Doubt;
-pub(crate) use findings::{Findings, forget_replicas, wrong_replicas};
+pub(crate) use findings::{Findings, Replica, forget_replicas, wrong_replicas};
 #[cfg(test)]
 pub(crate) use round::Step;
 pub(crate) use round::{Participant, request};

@@ -76,11 +76,18 @@ impl Participant {
             concluded: Mutex::new(0),
         };
         if let Some(digests) = &this.digests {
-            let doubt = this.findings.open(this.origin.id, &this.origin.name);
-            this.origin.set_outvoted(doubt == Doubt::Outvoted);
+            let Origin { id, name, .. } = &*this.origin;
+            let doubt = this.findings.open(*id, name, digests.clone());
+            this.update_serving();
             digests.set_suspect(doubt.is_wrong());
         }
         this
+    }
+
+    /// Makes the replica refuse or accept requests, as the findings demand.
+    fn update_serving(&self) {
+        let is_barred = self.findings.barred().contains(&self.origin.id.get());
+        self.origin.set_outvoted(is_barred);
     }
 
     /// Runs a comparison as the leader. `progress` returns the leader's current view of the group,
@@ -143,8 +150,12 @@ impl Participant {
         };
         comparison.discount(&self.findings.outvoted_in(self.origin.id));
 
+        let mut announced = comparison.clone();
+        if self.origin.is_outvoted() {
+            announced.withdraw(self.origin.me());
+        }
         // A member that misses the result learns it from a later comparison.
-        let conclude = Step::Conclude(comparison.clone());
+        let conclude = Step::Conclude(announced);
         let mut missed = BTreeMap::new();
         self.ask_all(&prepared, &conclude, soon(config.ask_timeout), &mut missed)
             .await;
@@ -194,7 +205,7 @@ impl Participant {
     async fn ask(&self, node: u64, step: &Step, deadline: Instant) -> Result<Value, SkipReason> {
         let origin = &self.origin;
         if node == origin.me() {
-            return self.serve(step, deadline).await;
+            return self.serve(step, node, deadline).await;
         }
 
         let id = NodeId::new(node).map_err(|error| SkipReason::CallFailed(error.to_string()))?;
@@ -223,23 +234,29 @@ impl Participant {
         response.map_err(SkipReason::Reported)
     }
 
-    /// Takes one step of a comparison for a leader whose link has the protocol version `version`.
+    /// Takes one step of a comparison for `leader`, whose link has the protocol version `version`.
     pub(crate) async fn serve_peer(
         &self,
         step: &Step,
+        leader: u64,
         version: u16,
         deadline: Instant,
     ) -> Response {
         if version < SAME_DIGESTS_SINCE {
             return Err(SkipReason::OutdatedLeader { version }.to_string());
         }
-        self.serve(step, deadline)
+        self.serve(step, leader, deadline)
             .await
             .map_err(|reason| reason.to_string())
     }
 
     /// Takes one step of a comparison on this replica.
-    async fn serve(&self, step: &Step, deadline: Instant) -> Result<Value, SkipReason> {
+    async fn serve(
+        &self,
+        step: &Step,
+        leader: u64,
+        deadline: Instant,
+    ) -> Result<Value, SkipReason> {
         let digests = self.digests.as_ref().ok_or(SkipReason::NoDigest)?;
         if self.origin.is_contradicted() {
             return Err(SkipReason::Contradicted);
@@ -267,13 +284,12 @@ impl Participant {
                 // A result that has been delayed must not replace a newer one.
                 if comparison.index > *concluded {
                     *concluded = comparison.index;
-                    let doubt = self.findings.record(self.origin.id, comparison);
-                    let is_outvoted = doubt == Doubt::Outvoted;
-                    self.origin.set_outvoted(is_outvoted);
+                    let doubt = self.findings.record(self.origin.id, comparison, leader);
+                    self.update_serving();
                     // Block the snapshots of a damaged replica too, because it may win an election
                     // and be asked for a snapshot before it resigns.
                     let is_damaged = doubt == Doubt::Damaged && comparison.has_readable_voter();
-                    digests.set_suspect(is_outvoted || is_damaged);
+                    digests.set_suspect(doubt == Doubt::Outvoted || is_damaged);
                     self.findings.store().await;
                 }
                 Ok(None)
@@ -282,7 +298,7 @@ impl Participant {
                 let _concluded = self.concluded.lock().await;
                 self.findings.trust(self.origin.id, node);
                 if node == self.origin.me() {
-                    self.origin.set_outvoted(false);
+                    self.update_serving();
                     digests.set_suspect(false);
                 }
                 self.findings.store().await;

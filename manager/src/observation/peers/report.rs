@@ -39,7 +39,8 @@ pub(crate) enum Trouble {
     Behind,
     /// The replica needs more than twice that time.
     Stuck,
-    /// The replica's state differs from that of the majority.
+    /// The replica's state differs from that of the majority or, while there is none, from the one
+    /// that serves.
     Outvoted,
     /// The replica stores no entries, because its disk is almost full.
     Full,

@@ -187,7 +187,7 @@ impl Table {
 
     /// Returns whether this node's comparisons have outvoted the replica that `node` has of the group with
     /// the ID `group`.
-    pub(crate) fn is_outvoted(&self, node: u64, group: u64) -> bool {
+    fn is_outvoted(&self, node: u64, group: u64) -> bool {
         self.doubts.get(&(group, node)) == Some(&Doubt::Outvoted)
     }
 
@@ -203,6 +203,8 @@ impl Table {
         let found = self.doubts.get(&(group, node)).copied().unwrap_or_default();
         let implied = match self.trouble(node, group) {
             Some(Trouble::Failed) => Doubt::Failed,
+            // A replica that is only suspended reports this trouble too, but with a weaker doubt.
+            Some(Trouble::Outvoted) if reported.max(found) != Doubt::None => Doubt::None,
             Some(Trouble::Outvoted) => Doubt::Outvoted,
             Some(Trouble::Behind | Trouble::Stuck | Trouble::Full) | None => Doubt::None,
         };

@@ -96,7 +96,7 @@ pub(crate) struct Origin {
     removed: AtomicBool,
     /// Whether the local replica stores no more entries, because its disk is almost full.
     spared: AtomicBool,
-    /// Whether the state of the local replica differs from that of the majority.
+    /// Whether the state of the local replica differs from the one that clients may see.
     outvoted: AtomicBool,
     /// Whether the local replica has stopped, because its leader has contradicted it.
     contradicted: AtomicBool,
@@ -184,7 +184,7 @@ impl Origin {
         self.spared.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the local replica refuses requests because it differs from the majority.
+    /// Sets whether the local replica refuses requests because it is outvoted or suspended.
     pub(crate) fn set_outvoted(&self, is_outvoted: bool) {
         self.outvoted.store(is_outvoted, Ordering::Relaxed);
     }
