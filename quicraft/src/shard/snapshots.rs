@@ -1,25 +1,27 @@
 //! Decides when a replica takes a snapshot.
 //!
 //! A snapshot is due when the log has grown as large as the last snapshot, when it would release
-//! disk space, after a release marker, when the last attempt has failed, and when the node shuts
-//! down. Quicraft cannot see what a command deletes, so it measures the state from time to time. All
-//! shards of a node share one budget for that.
+//! disk space, after a release marker, when a shard that has changed becomes idle, when the last
+//! attempt has failed, and when the node shuts down. Quicraft cannot see what a command deletes, so it
+//! measures the state from time to time. All shards of a node share one budget for that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftSnapshotBuilder as _;
 use openraft::{LogIdOptionExt as _, Raft};
 use quicraft_storage::LogSizes;
 use quicraft_transport::GroupId;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::entry::Types;
+use super::host::Host;
+use super::idle_snapshots::IdleSnapshots;
 use super::slot::Replica;
-use super::state::ShardMachine;
+use super::state::{Published, ShardMachine};
 
 /// The size of the smallest snapshot that is worth shrinking while the disk has enough space.
 const SHRINK_BYTES_MIN: u64 = 1 << 20;
@@ -74,28 +76,28 @@ pub(super) struct Schedule<'a> {
     /// The total cost in bytes of new commands at which a snapshot is replaced even while it is
     /// being copied.
     pub(super) held_bytes_max: u64,
-    /// The total cost in bytes of the applied commands.
-    pub(super) applied_bytes: watch::Receiver<u64>,
-    /// The index of the latest release marker that has been applied.
-    pub(super) upgraded_at: watch::Receiver<u64>,
+    /// Whether the replica had the first entry of the log before it was opened, so that earlier
+    /// code may have applied its commands.
+    pub(super) has_old_log: bool,
+    pub(super) published: &'a Published,
 }
 
 impl Schedule<'_> {
-    /// Triggers snapshots until the Raft has stopped. All shards of the node share the semaphores
-    /// `measuring` and `upgrading`.
-    pub(super) async fn run(&self, measuring: &Semaphore, upgrading: &Semaphore) {
+    /// Triggers snapshots until the Raft has stopped. All shards share the budgets of `host`.
+    pub(super) async fn run(&self, host: &Host) {
         tokio::select! {
             biased;
             _ = self.limit_log() => {}
-            _ = self.release_space(measuring) => {}
-            _ = self.cover_markers(upgrading) => {}
+            _ = self.release_space(&host.measuring) => {}
+            _ = self.cover_markers(&host.upgrading) => {}
+            _ = self.cover_idle(&host.idle_snapshots) => {}
             _ = self.retry() => {}
         }
     }
 
     /// Asks openraft for a snapshot. Returns `None` if the Raft has stopped.
     async fn trigger(&self) -> Option<()> {
-        // Boxed, because this future is large and an idle shard would hold three of them.
+        // Boxed, because this future is large and an idle shard would hold several of them.
         Box::pin(self.raft.trigger().snapshot()).await.ok()
     }
 
@@ -103,7 +105,7 @@ impl Schedule<'_> {
     /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
     /// state. A snapshot that is being copied stays longer, so that the copy can resume.
     async fn limit_log(&self) -> Option<()> {
-        let mut applied_bytes = self.applied_bytes.clone();
+        let mut applied_bytes = self.published.applied_bytes.subscribe();
         let mut covered = 0;
         loop {
             applied_bytes.changed().await.ok()?;
@@ -123,30 +125,85 @@ impl Schedule<'_> {
     /// Triggers a snapshot after each release marker. The next release then neither loads a field
     /// that the marker has cleared, nor replays the commands of the releases before it.
     async fn cover_markers(&self, upgrading: &Semaphore) -> Option<()> {
-        let mut upgraded_at = self.upgraded_at.clone();
+        let mut upgraded_at = self.published.upgraded_at.subscribe();
         loop {
             let marker = *upgraded_at.borrow_and_update();
             // Boxed, because an idle shard would otherwise hold this large future.
-            Box::pin(self.cover(marker, upgrading)).await?;
+            Box::pin(self.cover_marker(marker, upgrading)).await?;
             upgraded_at.changed().await.ok()?;
         }
     }
 
+    /// Takes a snapshot that includes the marker at `index`, which is 0 if there is no marker.
+    async fn cover_marker(&self, index: u64, upgrading: &Semaphore) -> Option<()> {
+        if self.covered() < index {
+            let _permit = upgrading.acquire().await.ok()?;
+            self.cover(index).await?;
+        }
+        if index > 0 && self.has_old_log {
+            // Without the first entry, an empty replica can only start from a snapshot. The others
+            // stay, so that a follower that is slightly behind needs no copy.
+            self.raft.trigger().purge_log(0).await.ok()?;
+        }
+        Some(())
+    }
+
+    /// Triggers a snapshot whenever the shard has become idle after a command. A process that ends
+    /// without a shutdown then leaves no commands for the next one, whose `apply` may differ.
+    async fn cover_idle(&self, idle: &IdleSnapshots) -> Option<()> {
+        let mut applies = self.raft.watch_apply_progress();
+        loop {
+            let applied = applies.get();
+            if Box::pin(has_changed_since(self.machine, self.covered())).await {
+                // Boxed, because a shard that has not changed would otherwise hold this future.
+                Box::pin(self.cover_once_idle(idle)).await;
+                continue;
+            }
+            while applies.get() == applied {
+                applies.changed().await.ok()?;
+            }
+        }
+    }
+
+    /// Waits until the shard is idle and has its turn, and then takes a snapshot if that does no harm.
+    async fn cover_once_idle(&self, idle: &IdleSnapshots) {
+        idle.until_idle(|| self.published.latest().at).await;
+        // The snapshot of a durable state only syncs its latest changes.
+        let bytes = if self.is_durable {
+            0
+        } else {
+            self.machine.snapshot_bytes()
+        };
+        let turn = idle.turn(bytes).await;
+
+        // A new snapshot would keep a copy from resuming. The other two cases have their own rules.
+        let must_wait = self.machine.copies().is_active()
+            || self.log.disk().is_low()
+            || self.machine.snapshot_error().is_some();
+        if !must_wait {
+            let applied = self.raft.watch_apply_progress().get().index().unwrap_or(0);
+            turn.take(self.cover(applied).map(drop).boxed()).await;
+        }
+    }
+
+    /// Returns the index of the last entry in the current snapshot, or 0 if there is none.
+    fn covered(&self) -> u64 {
+        let snapshot = self.raft.watch_snapshot_progress().get();
+        snapshot.index().unwrap_or(0)
+    }
+
     /// Triggers snapshots until one includes the entry at `index`, or until one has failed and is
     /// left to [`Schedule::retry`].
-    async fn cover(&self, index: u64, upgrading: &Semaphore) -> Option<()> {
+    async fn cover(&self, index: u64) -> Option<()> {
         let mut snapshots = self.raft.watch_snapshot_progress();
-        let mut permit = None;
         while snapshots.get().index().unwrap_or(0) < index {
-            if permit.is_none() {
-                permit = Some(upgrading.acquire().await.ok()?);
-            } else if self.machine.snapshot_error().is_some() {
-                break;
-            }
             // openraft ignores a trigger while it builds an earlier snapshot.
             self.trigger().await?;
             if let Ok(changed) = timeout(RETRY_PAUSE_MIN, snapshots.changed()).await {
                 changed.ok()?;
+            }
+            if self.machine.snapshot_error().is_some() {
+                break;
             }
         }
         Some(())
@@ -258,6 +315,12 @@ pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
         .await;
 }
 
+/// Returns whether the state has applied a command after the index `covered`, and has not failed.
+async fn has_changed_since(machine: &ShardMachine, covered: u64) -> bool {
+    let has_changed = machine.read(|state| state.has_changed_since(Some(covered)));
+    has_changed.await.unwrap_or(false)
+}
+
 async fn take_final_snapshot(replica: Arc<Replica>) {
     let covered = replica
         .group
@@ -267,10 +330,7 @@ async fn take_final_snapshot(replica: Arc<Replica>) {
         .snapshot
         .index();
     let mut machine = replica.machine.clone();
-    let has_changed = machine
-        .read(|state| state.has_changed_since(covered))
-        .await
-        .unwrap_or(false);
+    let has_changed = has_changed_since(&machine, covered.unwrap_or(0)).await;
     if has_changed || machine.has_lost_snapshot().await {
         // A failure is logged, and the log still has the commands.
         drop(machine.build_snapshot().await);

@@ -30,6 +30,8 @@ pub(super) struct Supervisor {
     pub(super) machine: ShardMachine,
     pub(super) log: Arc<dyn LogSizes>,
     pub(super) kind: Kind,
+    /// See [`Schedule::has_old_log`].
+    pub(super) has_old_log: bool,
     pub(super) published: Arc<Published>,
     pub(super) clock: Arc<ShardClock>,
     pub(super) subscriptions: Arc<Subscriptions>,
@@ -97,8 +99,8 @@ impl Supervisor {
             log: &*self.log,
             is_durable: self.kind == Kind::Durable,
             held_bytes_max: manager.config().catch_up_bytes_max,
-            applied_bytes: published.applied_bytes.subscribe(),
-            upgraded_at: published.upgraded_at.subscribe(),
+            has_old_log: self.has_old_log,
+            published,
         };
         let timers = Timers {
             group,
@@ -109,7 +111,7 @@ impl Supervisor {
         };
         let me = manager.transport().node_id().get();
         join5(
-            snapshots.run(&self.host.measuring, &self.host.upgrading),
+            snapshots.run(&self.host),
             commit_markers(group, manager, &published.release),
             timers.run(),
             self.adopt_proposals(me),

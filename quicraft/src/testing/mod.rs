@@ -2,6 +2,7 @@
 //!
 //! The nodes use real loopback sockets and a temporary directory. Their certificates exist only in
 //! memory. They take a snapshot after every few commands, so that tests exercise snapshots too.
+//! They take none when a shard becomes idle, so that a node that is killed has commands to replay.
 //! [`TestCluster::shutdown`] compares the replicas, which reveals a non-deterministic `apply`.
 //!
 //! ```
@@ -353,6 +354,8 @@ impl TestCluster {
                     |manager| manager.clock().set_source(move || clock.now()),
                 )
                 .await?;
+            // What a killed node replays must not depend on how fast the test runs.
+            node.host().idle_snapshots.disable();
             self.member_mut(id).node = Some(node);
             Ok(())
         })

@@ -124,19 +124,21 @@ impl DurableStateMachine for Ballast {
     }
 }
 
-/// Starts three nodes that keep `retained` bytes of old entries, and none for a lagging follower.
+/// Declares a node that keeps `retained` bytes of old entries, and none for a lagging follower.
+fn declare(node: NodeBuilder, probe: &Arc<Probe>, retained: u64) -> NodeBuilder {
+    node.durable_shards::<Ballast>("ballast", 1, Arc::clone(probe))
+        .snapshot_after_bytes(1_024)
+        .configure_manager(|config| {
+            config.log_retention_bytes = retained;
+            (config.log_bytes_max, config.catch_up_bytes_max) = (1_024, 0);
+        })
+}
+
 async fn start(retained: u64) -> (TestCluster, Arc<Probe>) {
     let probe = Arc::<Probe>::default();
     let shared = Arc::clone(&probe);
-    let declare = move |node: NodeBuilder| {
-        let node = node.durable_shards::<Ballast>("ballast", 1, Arc::clone(&shared));
-        node.snapshot_after_bytes(1_024)
-            .configure_manager(|config| {
-                config.log_retention_bytes = retained;
-                (config.log_bytes_max, config.catch_up_bytes_max) = (1_024, 0);
-            })
-    };
-    (TestCluster::start(3, declare).await.unwrap(), probe)
+    let cluster = TestCluster::start(3, move |node| declare(node, &shared, retained));
+    (cluster.await.unwrap(), probe)
 }
 
 fn shard(node: &Node) -> Shard<Ballast> {
@@ -238,13 +240,29 @@ async fn lost_files_and_a_backup_each_cause_one_save_whose_file_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_node_replays_a_short_log_but_gets_a_copy_instead_of_a_long_one() {
+async fn new_node_gets_a_copy_although_the_log_is_complete() {
     let (mut cluster, probe) = start(u64::MAX).await;
-    for (entries, copies) in [(100, 0), (2_500, 1)] {
-        write_past(&cluster, entries).await;
-        let added = cluster.add_node().await.unwrap();
-        shard(cluster.node(added)).read(|_| ()).await.unwrap();
-        assert_eq!(probe.counts(), [copies; 2]);
+    write_past(&cluster, 100).await;
+    let added = cluster.add_node().await.unwrap();
+    shard(cluster.node(added)).read(|_| ()).await.unwrap();
+    assert_eq!(probe.counts(), [1, 1]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_files_are_rebuilt_from_the_log_only_until_the_first_upgrade() {
+    let (mut cluster, probe) = start(u64::MAX).await;
+    write(cluster.node(1)).await;
+    for release in [0, 1] {
+        let shared = Arc::clone(&probe);
+        let upgrade =
+            cluster.upgrade(move |node| declare(node, &shared, u64::MAX).release(release));
+        upgrade.await.unwrap();
+        cluster.stop(3).await.unwrap();
+        fs::remove_dir_all(cluster.directory(3).join("state")).unwrap();
+        cluster.restart(3).await.unwrap();
+        shard(cluster.node(3)).read(|_| ()).await.unwrap();
+        assert_eq!(probe.counts(), [release; 2]);
     }
     cluster.shutdown().await.unwrap();
 }

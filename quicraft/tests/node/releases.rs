@@ -9,6 +9,7 @@ use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::configuration::Site;
 use crate::{PATIENCE, assert_error, eventually, snapshot};
 
 /// Release 1 accepts every deposit.
@@ -296,6 +297,66 @@ async fn release_that_replays_commands_differently_fails_its_test_and_loses_noth
     cluster.node(2).rebuild_replica(&name, 1).await.unwrap();
     assert_eq!(balances::<0>(cluster.node(1)).await, (5_000, 5_000));
     cluster.shutdown().await.unwrap();
+}
+
+/// A `TestCluster` takes no snapshots of idle shards, so this starts an ordinary node.
+#[tokio::test(flavor = "multi_thread")]
+async fn shard_takes_a_snapshot_whenever_it_has_become_idle() {
+    let site = Site::new();
+    let builder = site.node(1).shards::<Old>("account", 1);
+    let node = builder.start().await.unwrap();
+    let account = account::<Old>(&node);
+    for _ in 0..2 {
+        account.propose(5_000).await.unwrap();
+        let group = node.manager().operations(account.name()).unwrap();
+        eventually(|| group.status().snapshot_index >= Some(account.acknowledged_index())).await;
+    }
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_is_added_does_not_replay_commands_of_earlier_code() {
+    for release in [1, 2] {
+        let mut cluster = funded(1).await;
+        cluster.reconfigure(move |node| new::<0>(node).release(release));
+        cluster.restart(1).await.unwrap();
+        eventually(|| cluster.node(1).active_release() == release).await;
+        let expected = balances::<0>(cluster.node(1)).await;
+        assert_eq!(expected.0, 5_000);
+        let added = cluster.add_node().await.unwrap();
+        assert_eq!(balances::<0>(cluster.node(added)).await, expected);
+        cluster.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_that_would_lose_a_field_is_refused_and_the_log_is_kept() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Secret {
+        #[serde(default, skip_serializing)]
+        balance: u64,
+    }
+
+    impl StateMachine for Secret {
+        type Command = u64;
+        type Response = ();
+
+        fn apply(&mut self, amount: u64) {
+            self.balance += amount;
+        }
+    }
+
+    let cluster = TestCluster::start(1, |node| node.shards::<Secret>("account", 1));
+    let mut cluster = cluster.await.unwrap();
+    for _ in 0..100 {
+        account::<Secret>(cluster.node(1)).propose(1).await.unwrap();
+    }
+    eventually(|| !cluster.node(1).snapshot_errors().is_empty()).await;
+    let error = cluster.node(1).snapshot_errors().remove(0);
+    assert_error(&error, ErrorKind::Storage, "Secret.balance");
+    cluster.restart(1).await.unwrap();
+    let account = account::<Secret>(cluster.node(1));
+    assert_eq!(account.read(|state| state.balance).await.unwrap(), 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]
