@@ -16,6 +16,8 @@ mod guide;
 mod kv_cluster;
 #[cfg(target_os = "linux")]
 mod notes;
+#[cfg(unix)]
+mod privacy;
 mod process;
 mod programs;
 mod store;

@@ -53,7 +53,7 @@ pub(crate) async fn serve(node: &Node) -> quicraft::admin::Server {
 }
 
 /// Prepares the `quicraft` command for node 1, with nothing to read on standard input.
-fn quicraft(cluster: &TestCluster, arguments: &str) -> Command {
+pub(crate) fn quicraft(cluster: &TestCluster, arguments: &str) -> Command {
     let mut command = Command::new("quicraft");
     command.args(arguments.split(' ')).stdin(Stdio::null());
     command.env("PATH", search_path());
@@ -61,7 +61,7 @@ fn quicraft(cluster: &TestCluster, arguments: &str) -> Command {
     command
 }
 
-async fn prints(cluster: &TestCluster, arguments: &str) -> String {
+pub(crate) async fn prints(cluster: &TestCluster, arguments: &str) -> String {
     let output = quicraft(cluster, arguments).output().await.unwrap();
     assert!(output.status.success(), "{arguments}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -271,7 +271,7 @@ async fn command_checks_names_and_changes_shards_leaders_and_addresses() {
 }
 
 /// Runs `tar` with `flags` on `archive`, and returns its output.
-async fn tar(flags: &str, archive: &Path) -> String {
+pub(crate) async fn tar(flags: &str, archive: &Path) -> String {
     let output = Command::new("tar").arg(flags).arg(archive).output();
     let output = output.await.unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -289,7 +289,8 @@ async fn report_covers_the_reachable_nodes_and_holds_no_data_even_after_a_panic(
     let failed = select_all([1, 2].map(|id| Box::pin(cluster.node(id).failed())));
     drop(tokio::join!(invalid, failed));
     let status = quicraft(&cluster, "status --json").output().await.unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("confidential"));
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("panicked") && !status.contains("confidential"));
 
     let archive = cluster.directory(1).with_file_name("report.tar.gz");
     let command = format!("report --out {}", archive.display());

@@ -164,12 +164,14 @@ async fn the_page_shows_and_changes_the_cluster() {
     cluster.stop().await;
 }
 
-/// The names of clusters, zones and groups cannot contain markup. A name from an application's user
-/// can, and reaches the page in the message of a panic.
+/// The names of clusters, zones and groups cannot contain markup. A path can, and reaches the page
+/// in a warning.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_of_a_node_is_read_only_and_shows_markup_as_text() {
-    use crate::tools::{Names, names, serve};
+    use quicraft_storage::restart::LostFile;
+
+    use crate::tools::{names, serve};
 
     const NAME: &str = "<img src=x onerror=\"document.title='hacked'\"><b>Ann & Bo</b></li>";
     let Some(browser) = Browser::start().await else {
@@ -182,9 +184,9 @@ async fn the_page_of_a_node_is_read_only_and_shows_markup_as_text() {
     let lacks_shards = |shown: &Value| !says(&shown["groups"], &["names/2"]);
     page.until("the shards on the page", lacks_shards).await;
 
-    let shards = cluster.node(1).shards::<Names>("names").unwrap();
-    let proposed = shards.for_key(NAME).propose(NAME.to_owned()).await;
-    assert!(proposed.is_err());
+    let checks = cluster.node(1).disk().restart_checks();
+    let _check = checks.add(None, || Err(LostFile::new(NAME, "is missing")));
+    checks.run();
     wait_for("the name on the page", async || {
         let text = page.0.run("return document.body.innerText").await;
         let is_shown = text.as_str().unwrap().contains(NAME);
