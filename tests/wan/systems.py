@@ -68,7 +68,8 @@ class Kv(System):
         own = self.directory / f"node-{site}"
         words = [self.options.programs / "kv", "--cluster", "wan.example", "--node", site, "--data", own / "data",
                  "--listen", f"{address(site)}:7000", "--http", f"{address(site)}:{self.port}",
-                 "--ca", own / "ca.crt", "--cert", own / f"node-{site}.crt", "--key", own / f"node-{site}.key"]
+                 "--ca", own / "ca.crt", "--cert", own / f"node-{site}.crt", "--key", own / f"node-{site}.key",
+                 "--read-only-admin", "false"]
         for peer in set(SITES) - {site}:
             words += ["--peer", f"{peer}={address(peer)}:7000@{address(peer)}:{self.port}"]
         if self.zones:

@@ -52,7 +52,7 @@ enum Part {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let job = match arguments.part {
-        Some(Part::Node(node)) => return process::run(*node),
+        Some(Part::Node(node)) => return process::run_in_drill(*node),
         #[cfg(feature = "openraft-09")]
         Some(Part::Node09(node)) => return kv09::run(*node),
         Some(Part::BadDays(options)) => Job::BadDays(options),

@@ -100,6 +100,15 @@ pub fn run(args: NodeArgs) -> ExitCode {
     run_as::<Node>(args)
 }
 
+/// Runs a node like [`run`] for a drill, which changes the cluster through the HTTP port.
+///
+/// The drills cannot put that setting into the node's file, because they also run versions that
+/// refuse it as unknown.
+pub fn run_in_drill(mut args: NodeArgs) -> ExitCode {
+    args.settings.read_only_admin = Some(false);
+    run(args)
+}
+
 /// Like [`run`], but runs the node implementation `N`.
 pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
     let log = start_log();

@@ -99,7 +99,7 @@ enum Command {
 fn main() -> ExitCode {
     let Arguments { command, json } = Arguments::parse();
     if let Command::Node(options) = command {
-        return process::run(*options);
+        return process::run_in_drill(*options);
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(WORKERS).enable_all().build();

@@ -127,7 +127,7 @@ pub struct Config {
     /// Whether a request to change the membership may instruct this node to crash partway through
     /// the change. This is meant for fault-injection tests. Defaults to `false`.
     pub drill_changes: bool,
-    /// Whether the HTTP port refuses backups and changes to the cluster. Defaults to `false`.
+    /// Whether the HTTP port refuses backups and changes to the cluster. Defaults to `true`.
     pub read_only_admin: bool,
     /// The release number that this node announces. It differs from [`RELEASE`] only in
     /// fault-injection tests.
@@ -184,7 +184,7 @@ impl Config {
         Ok(Self {
             calls_per_second,
             release: settings.drill_release.unwrap_or(RELEASE),
-            read_only_admin: settings.read_only_admin.unwrap_or(false),
+            read_only_admin: settings.read_only_admin.unwrap_or(true),
             drill_changes: settings.drill_changes.unwrap_or(false),
             max_requests: usize::try_from(max_requests).unwrap_or(usize::MAX),
             nodes: nodes(node, own, &settings.peers)?,

@@ -117,7 +117,8 @@ pub struct Settings {
     #[arg(long, value_name = "MIB")]
     pub cache_mib: Option<usize>,
     /// Refuse backups and changes to the cluster on the HTTP port, so that they need the socket in
-    /// the data directory [default: false]
+    /// the data directory. With false, any client can download all data and remove nodes
+    /// [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub read_only_admin: Option<bool>,
     /// Number of echo calls per second to send to the other nodes, for fault-injection tests

@@ -44,6 +44,7 @@ fn the_defaults_are_as_documented() {
     assert!(!config.certificates.allow_insecure_key_permissions);
     assert_eq!(config.calls_per_second, 0);
     assert!(!config.drill_changes);
+    assert!(config.read_only_admin);
     assert_eq!(
         config.own(),
         KvNode::new("127.0.0.1:7001", "127.0.0.1:8001")

@@ -109,7 +109,6 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         Router::new()
             .route("/admin/move-logs", post(tools::move_logs).layer(names))
             .route("/peers/{peer}/forget", post(tools::forget))
-            .route("/restore/finish", post(tools::finish_restore))
             .method_not_allowed_fallback(wrong_method)
             .merge(admin.control_router())
     };

@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use quicraft_admin::{Admin, Application, Refusal, links, one_line};
+use quicraft_admin::{Admin, Application, Refusal, one_line};
 use quicraft_manager::ChangeObserver;
 use serde::Serialize;
 
@@ -70,7 +70,7 @@ pub(super) struct Forgotten {
     forgotten: u64,
 }
 
-/// See [`links::forget`].
+/// See [`quicraft_admin::links::forget`].
 pub(super) async fn forget(
     State(front): Shared,
     peer: Result<Path<u64>, PathRejection>,
@@ -81,11 +81,6 @@ pub(super) async fn forget(
     }
     let error = format!("node {peer} is not a peer of this node");
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
-}
-
-pub(super) async fn finish_restore(State(front): Shared) -> StatusCode {
-    links::finish_restore(front.host.manager().transport());
-    StatusCode::NO_CONTENT
 }
 
 /// The response to `/admin/move-logs`, which says where the node's Raft logs are stored.

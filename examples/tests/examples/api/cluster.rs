@@ -26,6 +26,7 @@ fn config(node: u64, nodes: u64, folder: &TempDir, wires: &Wires) -> Config {
         cert = 'cert.pem'
         key = 'key.pem'
         groups = 3
+        read-only-admin = false
         election-min-ms = 3000
         election-max-ms = 6000",
         folder.path().join(format!("node-{node}")),

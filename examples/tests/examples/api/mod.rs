@@ -104,6 +104,7 @@ impl Front {
             cert = 'cert.pem'
             key = 'key.pem'
             groups = {GROUPS}
+            read-only-admin = false
             election-min-ms = {election_ms}
             election-max-ms = {}
             max-requests = {REQUESTS}

@@ -104,6 +104,7 @@ impl Site {
             format!("--cluster={CLUSTER}"),
             // This also selects election timeouts that a busy machine does not reach.
             "--heartbeat-ms=100".to_owned(),
+            "--read-only-admin=false".to_owned(),
             format!("--groups={}", self.groups),
             format!("--node={id}"),
             format!("--listen={raft}"),
