@@ -247,6 +247,7 @@ impl DiskWatch {
     /// watch is added to [`others`](Self::others) if that disk is new. This method blocks, and is for
     /// Quicraft's other crates.
     #[doc(hidden)]
+    #[must_use]
     pub fn include(&self, directory: &Path) -> Self {
         let device = device_of(directory);
         let holds_directory = |disk: &Self| device_of(disk.path()) == device;

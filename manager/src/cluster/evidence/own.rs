@@ -90,6 +90,7 @@ fn observe(cluster: &Cluster, state: &MetaState, name: &GroupName, id: u64) -> R
 }
 
 /// Keeps this node's release history up to date, until the cluster stops.
+#[expect(clippy::infinite_loop, reason = "the task ends with the cluster")]
 pub(in crate::cluster) async fn keep_history(cluster: Arc<Cluster>) {
     let release = cluster.transport().release();
     let mut stored = lock(&cluster.evidence.history).clone();

@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn memory_warning_needs_a_process_or_a_next_snapshot_near_the_limit() {
-        let warns_at = |used, state, limit| {
+        let warns_at = |used: u64, state: u64, limit: u64| {
             let needed = memory_needed(used * MIB, 3 * state * MIB);
             warns(Usage::new(needed, limit * MIB))
         };
