@@ -72,8 +72,8 @@ impl Node {
     /// Compares the replicas of every shard now, and returns the results sorted by name. Nodes also
     /// compare shards in the background. A mismatch appears in [`Node::health`], the metrics and
     /// the log, and a replica that differs from the majority refuses requests until it is
-    /// [rebuilt](Node::rebuild_replica). The `meta` group is compared too, but has a result only if
-    /// its replicas differ.
+    /// [rebuilt](Node::rebuild_replica). Without a majority, only the replicas that equal the leader's
+    /// keep serving. The `meta` group is compared too, but has a result only if its replicas differ.
     ///
     /// A shard's commands wait while the digest of a state in memory is computed, which is faster
     /// than a snapshot.

@@ -107,7 +107,8 @@ impl RaftManager {
     /// A mismatch is also logged, and appears in the health report and the metrics. An
     /// [outvoted](Comparison::outvoted) replica refuses requests until it has been
     /// [rebuilt](Self::rebuild_replica), or until a later comparison finds it equal. It still
-    /// stores the log and votes, so the group's majority is not affected. A replica of the `meta` group
+    /// stores the log and votes, so the group's majority is not affected. Without a majority, the same
+    /// holds for the replicas that differ from the leader's. A replica of the `meta` group
     /// keeps serving, but gives up its leadership, and its node has to be replaced.
     ///
     /// # Errors
