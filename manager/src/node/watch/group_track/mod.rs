@@ -13,6 +13,7 @@ use super::event::Event;
 use super::log_ends::LogEnds;
 use super::report::{FollowerReport, GroupReport, Liveness};
 use crate::group::{FollowerSample, GroupSample};
+use crate::plan::history::FORK_TERMS;
 
 /// Remembers what a group's Raft metrics showed last time, in order to raise events when they
 /// change.
@@ -86,7 +87,10 @@ impl GroupTrack {
             && known.status.term != status.term
         {
             seen.elections = match (sample.term, known.term) {
-                (Some(term), Some(known_term)) => term.saturating_sub(known_term),
+                // A restore or a repair skips a wide range of terms in one election.
+                (Some(term), Some(known_term)) if term.saturating_sub(known_term) < FORK_TERMS => {
+                    term.saturating_sub(known_term)
+                }
                 _ => 1,
             };
             if let Some(term) = self.electing.take() {

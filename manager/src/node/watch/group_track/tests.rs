@@ -60,6 +60,7 @@ fn election_emits_events_from_start_to_end() {
     assert_eq!(see(8, Some(3)), (vec!["leader_changed"], 1));
     // A leader that is re-elected in a later term causes no leader change.
     assert_eq!(see(9, Some(3)), (vec![], 1));
+    assert_eq!(see(9 + FORK_TERMS, Some(3)), (vec![], 1), "a fork");
 }
 
 #[test]
