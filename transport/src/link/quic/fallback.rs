@@ -1,7 +1,8 @@
 //! Falls back to plain datagrams on paths that lose our batches or our ECN marks.
 //!
 //! **Batches.** Some drivers accept a send with segmentation offload, and then drop it. A link that
-//! loses about as many packets as it sends in batches therefore sends single datagrams for a while.
+//! loses about as many packets as it sends in batches, in addition to the ordinary losses among its
+//! other packets, therefore sends single datagrams for a while.
 //! A network outage causes the same losses, so the first pause in batching is short. It grows each
 //! time that batches are lost again. A handshake is never batched.
 //!
@@ -32,6 +33,10 @@ const BATCH_PAUSE_FACTOR: u32 = 6;
 /// The minimum number of batched datagrams in an interval for its losses to be evaluated.
 const BATCHED_MIN: u64 = 4;
 
+/// A path may lose one in this many sends without that counting against the batches. quinn reports only
+/// the total of the losses, and most packets of a link may be single ones.
+const SENDS_PER_ORDINARY_LOSS: u64 = 8;
+
 /// One in this many consecutive dials is sent without the ECN mark.
 const DIALS_PER_UNMARKED: u32 = 3;
 
@@ -58,6 +63,7 @@ pub(crate) const fn marks_dial(failed: u32) -> bool {
 pub(crate) struct Traffic {
     /// The datagrams that followed another one in the same send.
     batched: u64,
+    sends: u64,
     lost: u64,
 }
 
@@ -65,6 +71,7 @@ impl Traffic {
     pub(crate) const fn of(stats: &ConnectionStats) -> Self {
         Self {
             batched: stats.udp_tx.datagrams.saturating_sub(stats.udp_tx.ios),
+            sends: stats.udp_tx.ios,
             lost: stats.path.lost_packets,
         }
     }
@@ -72,8 +79,16 @@ impl Traffic {
     pub(crate) const fn since(self, earlier: Self) -> Self {
         Self {
             batched: self.batched.saturating_sub(earlier.batched),
+            sends: self.sends.saturating_sub(earlier.sends),
             lost: self.lost.saturating_sub(earlier.lost),
         }
+    }
+
+    /// Returns whether the losses beyond the ordinary ones amount to three quarters of the batched
+    /// datagrams.
+    const fn loses_batches(self) -> bool {
+        let ordinary = self.sends.div_ceil(SENDS_PER_ORDINARY_LOSS);
+        self.lost.saturating_sub(ordinary) >= self.batched - self.batched / 4
     }
 }
 
@@ -130,8 +145,7 @@ impl Fallbacks {
             return None;
         }
         let previous = pauses.remove(&address);
-        let three_quarters_of_batched = traffic.batched - traffic.batched / 4;
-        if traffic.lost < three_quarters_of_batched {
+        if !traffic.loses_batches() {
             return None;
         }
 
@@ -176,12 +190,14 @@ mod tests {
 
     const LOSING: Traffic = Traffic {
         batched: 20,
-        lost: 15,
+        sends: 16,
+        lost: 17,
     };
 
     const PASSING: Traffic = Traffic {
         batched: 20,
-        lost: 14,
+        sends: 16,
+        lost: 16,
     };
 
     fn address(port: u16) -> SocketAddr {
@@ -206,6 +222,17 @@ mod tests {
         assert_eq!(pause_after(LOSING), Some(3_600));
         assert_eq!(pause_after(PASSING), None);
         assert_eq!(pause_after(LOSING), Some(10));
+    }
+
+    #[test]
+    fn ordinary_loss_of_single_datagrams_does_not_pause_batching() {
+        let lossy = Traffic {
+            batched: BATCHED_MIN,
+            sends: 100,
+            lost: 10,
+        };
+        let pause = Fallbacks::default().check_batches(address(1), lossy, Instant::now());
+        assert_eq!(pause, None);
     }
 
     #[test]
