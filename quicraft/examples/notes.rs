@@ -3,7 +3,7 @@
 //!
 //! | Request | Effect |
 //! | --- | --- |
-//! | `PUT /notes/NAME`, `DELETE /notes/NAME` | Changes a note. A retry with the same `Idempotency-Key` header changes nothing more, on whichever node it arrives. |
+//! | `PUT /notes/NAME`, `DELETE /notes/NAME` | Changes a note. A retry with the same `Idempotency-Key` header changes nothing more, on whichever node it arrives. A different change with a key that the shard remembers gets status 422. |
 //! | `GET /notes/NAME` | Returns a note. |
 //! | `GET /notes/NAME/wait` | Returns a note as soon as it exists, or 404 after 30 s. |
 //!
@@ -262,6 +262,7 @@ async fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    use axum::response::IntoResponse as _;
     use quicraft::testing::TestCluster;
 
     use super::*;
@@ -288,7 +289,10 @@ mod tests {
 
         cluster.kill(1).await?;
         put(on(&cluster, 2)?, name(), HeaderMap::new(), "new".into()).await?;
-        put(on(&cluster, 3)?, name(), retried, "old".into()).await?;
+        put(on(&cluster, 3)?, name(), retried.clone(), "old".into()).await?;
+        let reused = put(on(&cluster, 3)?, name(), retried, "other".into()).await;
+        let status = reused.into_response().status();
+        assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
         assert_eq!(read(on(&cluster, 4)?, name()).await?.as_deref(), Ok("new"));
         Ok(cluster.shutdown().await?)
     }

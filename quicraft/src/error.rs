@@ -8,15 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use bytes::Bytes;
 use quicraft_identity::CredentialError;
 use quicraft_manager::backup::BackupError;
 use quicraft_manager::health::LowDiskSpace;
 use quicraft_manager::recovery::RecoveryError;
 use quicraft_manager::{ClusterError, GroupName, InvalidConfig, NewFamilyError, RequestError};
 use quicraft_storage::StorageError;
-use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
 use quicraft_transport::redacted::escape;
 use quicraft_transport::{IncarnationError, Redacted, StartError};
+use serde::de::DeserializeOwned;
 
 /// See [`Error::exit_code`]. Neither systemd nor `sysexits.h` gives this code a meaning.
 const REMOVED_EXIT_CODE: u8 = 10;
@@ -47,6 +49,9 @@ pub enum ErrorKind {
     /// The read needs a replica of the shard, but this node has none. Use a
     /// [query](crate::Shard::query), or one of the [nodes that have one](crate::Shard::replicas).
     NoReplica,
+    /// The shard has applied a different command with the same
+    /// [request ID](crate::Shard::propose_once). See [`Error::first_response`].
+    RequestIdReused,
 }
 
 /// An error from a node or a shard.
@@ -81,6 +86,40 @@ impl Error {
     /// Returns whether the request may succeed later, and repeating it cannot apply it twice.
     pub fn is_retryable(&self) -> bool {
         self.kind == ErrorKind::Unavailable
+    }
+
+    /// Returns the response to the command that has first used the request ID, if this error has the
+    /// kind [`RequestIdReused`](ErrorKind::RequestIdReused). `R` is the state machine's `Response`.
+    /// Returns `None` for any other error, and if the response cannot be decoded as an `R`.
+    ///
+    /// ```
+    /// use quicraft::{Error, Shard, StateMachine};
+    ///
+    /// /// Treats all commands with the same ID as retries of the first one.
+    /// async fn first_wins<S: StateMachine>(
+    ///     shard: &Shard<S>,
+    ///     id: &str,
+    ///     command: S::Command,
+    /// ) -> Result<S::Response, Error> {
+    ///     let result = shard.propose_once(id, command).await;
+    ///     result.or_else(|error| error.first_response().ok_or(error))
+    /// }
+    /// ```
+    pub fn first_response<R: DeserializeOwned>(&self) -> Option<R> {
+        let (_fingerprint, response) = self.first_use()?;
+        decode_value(ValueForm::Named, response?).ok()
+    }
+
+    /// Returns the fingerprint of the command that has first used the request ID, and its response.
+    pub(crate) fn first_use(&self) -> Option<(u64, Option<&[u8]>)> {
+        match self.downcast_ref()? {
+            Problem::RequestIdReused {
+                fingerprint,
+                response,
+                ..
+            } => Some((*fingerprint, response.as_deref())),
+            _ => None,
+        }
     }
 
     /// Returns the code with which a process should exit if its node has stopped with this error.
@@ -240,6 +279,29 @@ pub(crate) enum Problem {
     )]
     TooManyIds { shard: GroupName, limit: u64 },
     #[error(
+        "shard {shard} has applied a different command with this request ID; use a new ID for each \
+         command, and repeat the command exactly in a retry"
+    )]
+    RequestIdReused {
+        shard: GroupName,
+        fingerprint: u64,
+        response: Option<Bytes>,
+    },
+    #[error(
+        "shard {shard}: node {node} runs an older release that lacks a variant or a field of the \
+         command; propose it once active_release has reached {release}"
+    )]
+    TooNew {
+        shard: GroupName,
+        node: u64,
+        release: u64,
+    },
+    #[error(
+        "shard {shard} is still firing overdue timers; try again, and check that on_timer removes \
+         or postpones its timer"
+    )]
+    Overdue { shard: GroupName },
+    #[error(
         "shard {shard} cannot use request IDs until the cluster has switched to a release; upgrade \
          all nodes, and call activate_release or run `quicraft upgrade activate`"
     )]
@@ -289,18 +351,21 @@ impl From<Problem> for Error {
             | Problem::OtherCount { .. } => ErrorKind::Config,
             Problem::NotOpen { .. }
             | Problem::TooManyIds { .. }
+            | Problem::Overdue { .. }
             | Problem::TooManyWaiters { .. }
             | Problem::Behind { .. } => ErrorKind::Unavailable,
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
             Problem::Unencodable { .. }
             | Problem::TooLarge { .. }
             | Problem::NoTime { .. }
+            | Problem::TooNew { .. }
             | Problem::BadQuery { .. }
             | Problem::NotRetired { .. }
             | Problem::NotConfirmed => ErrorKind::Rejected,
             Problem::NoResponse { .. }
             | Problem::SessionExpired { .. }
             | Problem::StillUnknown { .. } => ErrorKind::OutcomeUnknown,
+            Problem::RequestIdReused { .. } => ErrorKind::RequestIdReused,
             Problem::NoReplica { .. } => ErrorKind::NoReplica,
             Problem::Stopped { .. } => ErrorKind::Stopped,
             Problem::Io { .. } => ErrorKind::Storage,

@@ -153,8 +153,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     ///
     /// A timer is part of the state, so it survives restarts and failovers. It fires at the same
     /// point in the log on every node, never before its [time](Context::time), and before any
-    /// command with a later time. The exception is a backlog: at most 1,000 timers fire before
-    /// each command, and at most a million per second. Timers also fire while a disk is low on space.
+    /// command with a later time. Linearizable reads wait for a timer that is more than about 10 ms
+    /// overdue. At most a million timers fire per second, even while a disk is low on space.
     ///
     /// If you add timers to an existing application, set them only once the new release is
     /// [active](Self::upgrade).
@@ -192,18 +192,19 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     }
 
     /// Handles the timer that [`next_timer`](Self::next_timer) has returned. This must remove or
-    /// postpone that timer, or else it fires again immediately. It must be deterministic, like
-    /// [`apply`](Self::apply).
+    /// postpone that timer, or else it fires again immediately and the shard serves no request. It
+    /// must be deterministic, like [`apply`](Self::apply).
     fn on_timer(&mut self, context: &Context) {
         let _ = context;
     }
 
-    /// Returns whether a snapshot may be loaded although this type ignores its data in a field with
-    /// the name `field`. Defaults to `false`, so that such a snapshot stops the shard on this node.
-    /// Return `true` for a field that you have removed on purpose, or that the type still reads but
-    /// no longer writes.
+    /// Returns whether a snapshot or a command may be used although this release ignores its data in a
+    /// field with the name `field`. Defaults to `false`, so that such data stops the shard on this
+    /// node. Return `true` for a field that you have removed on purpose, or that the type still reads
+    /// but no longer writes.
     ///
-    /// A field that is zero, `false`, `None` or empty has no data, and is always ignored.
+    /// A field that is zero, `false`, `None` or empty has no data, and is always ignored. So is any
+    /// field in a command from a node with a lower [release](crate::NodeBuilder::release) number.
     fn may_ignore(field: &str) -> bool {
         let _ = field;
         false
@@ -276,6 +277,13 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     /// Returns whether `command` is accepted on a low disk. See [`StateMachine::frees_space`].
     fn frees_space(command: &Self::Command) -> bool {
         let _ = command;
+        false
+    }
+
+    /// Returns whether a command may be applied although this release ignores its data in `field`. See
+    /// [`StateMachine::may_ignore`].
+    fn may_ignore(field: &str) -> bool {
+        let _ = field;
         false
     }
 
@@ -396,6 +404,10 @@ impl<S: StateMachine> StreamingStateMachine for S {
         <S as StateMachine>::frees_space(command)
     }
 
+    fn may_ignore(field: &str) -> bool {
+        <S as StateMachine>::may_ignore(field)
+    }
+
     fn upgrade(&mut self, releases: RangeInclusive<u64>) -> io::Result<()> {
         StateMachine::upgrade(self, releases);
         Ok(())
@@ -436,7 +448,7 @@ impl<S: StateMachine> StreamingStateMachine for S {
         // is only being measured, the write usually fails at the size limit first.
         output.write_all(checkpoint.unverified())?;
         checkpoint
-            .verify_all(S::may_ignore)
+            .verify_all(<S as StateMachine>::may_ignore)
             .map_err(io::Error::other)?;
         Ok(())
     }
@@ -444,7 +456,7 @@ impl<S: StateMachine> StreamingStateMachine for S {
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
         let mut bytes = LargeBuffer::default();
         io::copy(input, &mut bytes)?;
-        *self = LargeValue::decode_all(&bytes, S::may_ignore).map_err(|error| match error {
+        *self = LargeValue::decode_all(&bytes, <S as StateMachine>::may_ignore).map_err(|error| match error {
             CodecError::IgnoredField { .. } => io::Error::other(Redacted::new(
                 "loading would lose a field; run a release that has the field, or allow the loss \
                  with StateMachine::may_ignore",

@@ -179,7 +179,8 @@ impl NodeBuilder {
 
     /// Sets how long a shard remembers the [request IDs](crate::Shard::propose_once) that this node
     /// proposes, and the size in bytes at which the shard refuses further ones. The defaults are
-    /// five minutes and 32 MiB per shard.
+    /// five minutes and 32 MiB per shard. Outages of the shard do not count towards `retention`, unless
+    /// they are shorter than about a tenth of it.
     ///
     /// `retention` is rounded up to whole seconds. Each ID counts for 128 bytes plus its encoded
     /// response on the leader, so the defaults allow about 800 IDs per second and shard. The IDs are

@@ -51,7 +51,7 @@ pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
 pub use self::topology::{Member, Topology};
-use crate::shard::{Host, Managed, Owner};
+use crate::shard::{Host, Managed, Owner, serve_newer_nodes};
 
 /// The timeout of a change to the cluster. Adding a node copies all data to it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -146,6 +146,10 @@ impl Node {
         let lifecycle = &self.0.lifecycle;
         let fatal = fatal_error(self.manager().clone(), Arc::clone(host), meta_failure);
         lifecycle.stop_on(Arc::clone(host), fatal);
+        lifecycle.spawn(serve_newer_nodes(
+            Arc::clone(host),
+            self.transport().clone(),
+        ));
         lifecycle.spawn(shard_sets::warn_of_undeclared(Arc::clone(host)));
     }
 

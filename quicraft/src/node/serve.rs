@@ -145,12 +145,14 @@ impl Node {
 }
 
 /// Responds with the error's text. The status is 400 if the request was
-/// [rejected](ErrorKind::Rejected), and 504 if its [outcome is unknown](ErrorKind::OutcomeUnknown).
-/// Otherwise it is 503, and the client can safely try another node.
+/// [rejected](ErrorKind::Rejected), 422 if it has [reused an ID](ErrorKind::RequestIdReused), and 504
+/// if its [outcome is unknown](ErrorKind::OutcomeUnknown). Otherwise it is 503, and the client can
+/// safely try another node.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let status = match self.kind() {
             ErrorKind::Rejected => StatusCode::BAD_REQUEST,
+            ErrorKind::RequestIdReused => StatusCode::UNPROCESSABLE_ENTITY,
             ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

@@ -10,14 +10,21 @@ use std::time::SystemTime;
 
 use quicraft_storage::Checkpoint;
 use quicraft_transport::Redacted;
+use quicraft_transport::openraft_010::{CodecError, fingerprint, outline};
 
-use super::entry::{Response, decode, encode_response};
+use super::entry::{Response, check_complete, decode, encode_command, encode_response};
 use super::files::Files;
+use super::payload::Payload;
 use crate::{Bookmark, Context, Digest, DurableStateMachine, StreamingStateMachine};
 
 /// A [`StreamingStateMachine`] of any type, with encoded commands and responses.
 pub(super) trait Application: Any + Send + Sync {
-    fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response>;
+    fn apply(
+        &mut self,
+        command: &[u8],
+        unknown: UnknownFields,
+        context: &Context,
+    ) -> io::Result<Response>;
     fn observe(&mut self, context: &Context);
     fn upgrade(&mut self, releases: RangeInclusive<u64>, context: &Context) -> io::Result<()>;
     fn next_timer(&self) -> io::Result<Option<SystemTime>>;
@@ -26,6 +33,13 @@ pub(super) trait Application: Any + Send + Sync {
     fn checkpoint(&self) -> io::Result<Checkpoint>;
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()>;
     fn durable(&mut self) -> Option<&mut dyn DurableApplication>;
+}
+
+/// How to treat a command's data in a field that this release does not have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum UnknownFields {
+    Ignore,
+    Refuse,
 }
 
 /// A [`DurableStateMachine`] of any type.
@@ -52,14 +66,22 @@ struct Typed<S> {
 }
 
 impl<S: StreamingStateMachine> Application for Typed<S> {
-    fn apply(&mut self, command: &[u8], context: &Context) -> io::Result<Response> {
+    fn apply(
+        &mut self,
+        bytes: &[u8],
+        unknown: UnknownFields,
+        context: &Context,
+    ) -> io::Result<Response> {
         // Fail if the command cannot be decoded. Skipping it would make this replica differ from
         // those that can decode it.
-        let command = decode(command).map_err(|error| {
+        let command = decode(bytes).map_err(|error| {
             let summary = "the command cannot be decoded; run a release of the application that \
                            knows this command";
             io::Error::other(Redacted::new(summary, error.in_full()))
         })?;
+        if unknown == UnknownFields::Refuse {
+            check_complete(bytes, &command, S::may_ignore).map_err(ignored_data)?;
+        }
 
         self.state.observe(context);
         let response = self.state.apply_with_context(command, context)?;
@@ -106,6 +128,30 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
     }
 }
 
+#[cold]
+fn ignored_data(error: CodecError) -> io::Error {
+    let summary = "applying the command would lose a field; run a release of the application that \
+                   knows this command, or if the field was removed on purpose, raise the release \
+                   number or name the field in may_ignore";
+    io::Error::other(Redacted::new(summary, error))
+}
+
+/// A command that this release has decoded and encoded again.
+pub(super) struct Restated {
+    pub(super) value: Payload,
+    pub(super) fingerprint: u64,
+    pub(super) outline: u64,
+}
+
+fn restate<S: StreamingStateMachine>(bytes: &[u8]) -> Result<Restated, CodecError> {
+    let command: S::Command = decode(bytes)?;
+    Ok(Restated {
+        value: encode_command(&command, bytes.len())?,
+        fingerprint: fingerprint(&command)?,
+        outline: outline(&command)?,
+    })
+}
+
 impl<S: DurableStateMachine> DurableApplication for S {
     fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
         DurableStateMachine::bookmarks(self)
@@ -135,6 +181,8 @@ type Open = dyn Fn(&Path) -> io::Result<Box<dyn Application>> + Send + Sync;
 pub(crate) struct Constructor {
     open: Arc<Open>,
     pub(crate) kind: Kind,
+    /// Decodes a command of these state machines, and encodes it again.
+    pub(super) restate: fn(&[u8]) -> Result<Restated, CodecError>,
 }
 
 impl fmt::Debug for Constructor {
@@ -157,6 +205,7 @@ impl Constructor {
             } else {
                 Kind::Streaming
             },
+            restate: restate::<S>,
         }
     }
 
@@ -169,6 +218,7 @@ impl Constructor {
                 }))
             }),
             kind: Kind::Durable,
+            restate: restate::<S>,
         }
     }
 

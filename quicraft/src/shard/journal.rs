@@ -7,6 +7,7 @@
 use std::{io, mem};
 
 use quicraft_manager::CommandId;
+use serde::{Deserialize, Serialize};
 
 use super::entry::{Origin, Request, Response};
 use super::payload::Payload;
@@ -28,14 +29,20 @@ type Step = (
     Option<Response>,
 );
 
-/// The log index and the time.
+/// The log index and the [service time](Header::service_time).
 type StoredPosition = (u64, u64);
 
 /// The three fields of a [`CommandId`], and [`Origin::oldest`].
 type StoredSession = (u128, u64, u64, u64);
 
-/// The three fields of a [`Request`].
-type StoredRequest = (u128, u64, u64);
+/// The fields of a [`Request`]. The last one exists since format 4.
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredRequest(
+    u128,
+    u64,
+    u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+);
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
@@ -67,9 +74,9 @@ impl Journal {
         // Store a limit that always accepts or always refuses the request ID, so that a replay
         // repeats the decision, whichever limit originally led to it.
         let bytes_max = if applied.is_some() { u64::MAX } else { 0 };
-        let request = origin
-            .request
-            .map(|request| (request.key, request.seconds, bytes_max));
+        let request = origin.request.map(|request| {
+            StoredRequest(request.key, request.seconds, bytes_max, request.fingerprint)
+        });
         self.steps.push(((index, time), session, request, applied));
     }
 
@@ -119,10 +126,10 @@ pub(super) fn replay(bookmarks: &[Vec<u8>]) -> io::Result<Option<(Tables, Vec<u8
 fn replay_partial(tables: &mut Tables, mut input: &[u8]) -> io::Result<()> {
     let (header, steps): (Header, Vec<Step>) = read_section(&mut input)?;
     for ((index, time), session, request, applied) in steps {
-        if time < tables.header.time {
+        if time < tables.header.service_time() {
             return Err(invalid());
         }
-        tables.header.time = time;
+        tables.header.set_service_time(time);
         let origin = origin(session, request);
         // No `ids_max` is needed, because the stored `bytes_max` already makes the replay accept or
         // refuse a request ID as before.
@@ -139,6 +146,14 @@ fn invalid() -> io::Error {
 
 fn origin(session: StoredSession, request: Option<StoredRequest>) -> Origin {
     let (client, opened, sequence, oldest) = session;
+    let request = request.map(
+        |StoredRequest(key, seconds, bytes_max, fingerprint)| Request {
+            key,
+            seconds,
+            bytes_max,
+            fingerprint,
+        },
+    );
     Origin {
         id: CommandId {
             client,
@@ -146,11 +161,7 @@ fn origin(session: StoredSession, request: Option<StoredRequest>) -> Origin {
             sequence,
         },
         oldest,
-        request: request.map(|(key, seconds, bytes_max)| Request {
-            key,
-            seconds,
-            bytes_max,
-        }),
+        request,
     }
 }
 
@@ -158,7 +169,7 @@ fn origin(session: StoredSession, request: Option<StoredRequest>) -> Origin {
 mod tests {
     use quicraft_manager::SessionLimits;
 
-    use super::super::entry::{Stamp, Time};
+    use super::super::entry::{Format, Stamp, Time};
     use super::*;
 
     fn stored(tables: &Tables) -> Vec<u8> {
@@ -167,7 +178,8 @@ mod tests {
         bytes
     }
 
-    /// The commands repeat, sessions are evicted, and request IDs expire and fill their table.
+    /// The commands repeat, sessions are evicted, and request IDs expire and fill their table. In
+    /// format 4, IDs are also reused, and there are outages and overdue timers.
     #[test]
     fn bookmarks_restore_the_tables_and_stay_bounded() {
         let (mut tables, mut journal) = (Tables::new(SessionLimits::new(3, 8)), Journal::default());
@@ -175,19 +187,30 @@ mod tests {
         for index in 1..=3_000_u64 {
             let random = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
             let (client, sequence) = (index / 50 + random % 2, index / 2 + 1);
-            let request = (random % 3 == 0).then_some(((random % 40).into(), 1, 1_500));
+            let is_checked = index > 2_000;
+            let fingerprint = is_checked.then_some(random % 7);
+            let request = StoredRequest((random % 40).into(), 1, 1_500, fingerprint);
+            let request = (random % 3 == 0).then_some(request);
             let origin = origin((client.into(), index - 1, sequence, sequence - 1), request);
             let (time, cluster) = (index * 20_000, index / 1_000);
-            tables.header.advance(Stamp {
+            let stamp = Stamp {
                 time: Time::Plain(time.try_into().unwrap()),
                 cluster,
                 ids_max: None,
-            });
+                is_serving: random % 5 != 0,
+            };
+            let format = Format::of(is_checked.then_some(10));
+            tables.header.advance(format, stamp);
             let ids_max = (index > 1_500).then_some(5);
-            let (response, mut applied) = (Payload::concat(&[&index.to_le_bytes()]), None);
-            let apply = || Ok(applied.insert(Response::Value(response)).clone());
+            let response = if is_checked && random % 11 == 0 {
+                Response::Overdue
+            } else {
+                Response::Value(Payload::concat(&[&index.to_le_bytes()]))
+            };
+            let mut applied = None;
+            let apply = || Ok(applied.insert(response).clone());
             tables.respond(origin, ids_max, index, apply).unwrap();
-            journal.record(origin, index, time, applied);
+            journal.record(origin, index, tables.header.service_time(), applied);
             if random % 4 != 0 {
                 continue;
             }

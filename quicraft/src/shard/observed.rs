@@ -172,6 +172,7 @@ const fn failure_label(error: &Error) -> &'static str {
         ErrorKind::OutcomeUnknown => "outcome_unknown",
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::Rejected => "rejected",
+        ErrorKind::RequestIdReused => "request_id_reused",
         ErrorKind::Config => "config",
         ErrorKind::Storage => "storage",
         ErrorKind::ShardFailed => "shard_failed",

@@ -50,6 +50,15 @@ impl Pace {
         }
     }
 
+    /// Returns how many microseconds before `reading` this pace was stamped, or `None` if another
+    /// clock has stamped it.
+    pub(super) const fn age_at(self, reading: Reading) -> Option<u64> {
+        if reading.clock_id != self.clock_id {
+            return None;
+        }
+        Some(reading.uptime.saturating_sub(self.uptime))
+    }
+
     /// Returns the pace at an entry that was stamped with `reading`.
     pub(super) fn advance(self, reading: Reading) -> Self {
         let is_same_clock = reading.clock_id == self.clock_id;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::openraft_010::{CodecError, fingerprint, had_fingerprint};
 
 use super::Shard;
 use super::client::{Outgoing, Progress};
@@ -67,21 +67,33 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// The command may have been applied only if [`Error::is_outcome_unknown`] returns `true`. To
     /// be able to resolve such an outcome, use [`Shard::prepare`] instead.
     ///
+    /// During an upgrade, a command is [rejected](crate::ErrorKind::Rejected) if it uses a variant or
+    /// a field that a replica with an older [release](crate::NodeBuilder::release) lacks.
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the command is applied at most once, and not at all if it was still
     /// queued on this node. A future that is merely not polled delays no other request.
     pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
-        self.submit(command, None).await
+        let outgoing = self.encode(&command)?;
+        drop(command);
+
+        let mut progress = Progress::NotApplied;
+        let response = self.client.propose(&outgoing, &mut progress).await?;
+        self.decode(&response)
     }
 
-    /// Proposes a command like [`Shard::propose`], unless the shard has already applied one with
-    /// the same `request_id`. In that case, returns the earlier response and ignores `command`.
+    /// Proposes a command like [`Shard::propose`], unless the shard has already applied it with
+    /// the same `request_id`. In that case, returns the earlier response.
     ///
     /// Use this when your own clients retry. The retry may arrive on any node, and after any
     /// restart. An ID may have any length, and must be unique among all clients of the shard. By
     /// default, it is [remembered](crate::NodeBuilder::remember_requests) for five minutes from the
-    /// first time it was applied.
+    /// first time it was applied, not counting outages of the shard.
+    ///
+    /// A retry must have an equal command, so take times and random numbers from the
+    /// [context](crate::Context). The order of a map or a set does not count, and neither does a
+    /// field that a release has added while it has its default.
     ///
     /// ```
     /// use quicraft::{Error, Shard, StateMachine};
@@ -96,6 +108,9 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// ```
     ///
     /// # Errors
+    ///
+    /// Returns [`RequestIdReused`](crate::ErrorKind::RequestIdReused) if the ID belongs to a
+    /// different command. [`Error::first_response`] then returns the response to that command.
     ///
     /// An error describes only this call, so an earlier one may have applied the command. It is
     /// always safe to call again while the ID is remembered. A shard whose table of IDs is full
@@ -112,12 +127,30 @@ impl<S: StreamingStateMachine> Shard<S> {
         command: S::Command,
     ) -> Result<S::Response, Error> {
         let settings = &self.client.scope.node.host().settings;
-        let request = Request::new(
+        let mut request = Request::new(
             request_id.as_ref(),
             settings.request_retention,
             settings.request_bytes_max,
         );
-        self.submit(command, Some(request)).await
+        let mut outgoing = self.encode(&command)?;
+        request.fingerprint = Some(fingerprint(&command).map_err(|error| self.unencodable(error))?);
+        outgoing.request = Some(request);
+        drop(command);
+
+        let mut progress = Progress::NotApplied;
+        match self.client.propose(&outgoing, &mut progress).await {
+            Ok(response) => self.decode(&response),
+            // The shard has compared only the fingerprints, which differ if a release has added a
+            // field whose default is not empty.
+            Err(error) => match error.first_use() {
+                Some((first, Some(response)))
+                    if had_fingerprint::<S::Command>(&outgoing.value, first) =>
+                {
+                    self.decode(response)
+                }
+                _ => Err(error),
+            },
+        }
     }
 
     /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
@@ -133,24 +166,11 @@ impl<S: StreamingStateMachine> Shard<S> {
             shard: self.clone(),
             command: Outgoing {
                 may_be_sent_again: true,
-                ..self.encode(&command, None)?
+                ..self.encode(&command)?
             },
             progress: Progress::NotApplied,
             result: None,
         })
-    }
-
-    async fn submit(
-        &self,
-        command: S::Command,
-        request: Option<Request>,
-    ) -> Result<S::Response, Error> {
-        let outgoing = self.encode(&command, request)?;
-        drop(command);
-
-        let mut progress = Progress::NotApplied;
-        let response = self.client.propose(&outgoing, &mut progress).await?;
-        self.decode(&response)
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
@@ -162,7 +182,7 @@ impl<S: StreamingStateMachine> Shard<S> {
         })
     }
 
-    fn encode(&self, command: &S::Command, request: Option<Request>) -> Result<Outgoing, Error> {
+    fn encode(&self, command: &S::Command) -> Result<Outgoing, Error> {
         // Leave room for the headers here, because the leader adds its stamp only after the manager
         // has checked the size.
         let limit = self.client.entry_bytes_max();
@@ -179,16 +199,20 @@ impl<S: StreamingStateMachine> Shard<S> {
             Ok(value) if value.len() <= room => Ok(Outgoing {
                 value,
                 frees_space: S::frees_space(command),
-                request,
+                request: None,
                 may_be_sent_again: false,
             }),
             Ok(value) => Err(too_large(value.len())),
             Err(CodecError::TooLong { size, .. }) => Err(too_large(size)),
-            Err(source) => Err(Error::from(Problem::Unencodable {
-                shard: self.name().clone(),
-                source,
-            })),
+            Err(source) => Err(self.unencodable(source)),
         }
+    }
+
+    fn unencodable(&self, source: CodecError) -> Error {
+        Error::from(Problem::Unencodable {
+            shard: self.name().clone(),
+            source,
+        })
     }
 }
 

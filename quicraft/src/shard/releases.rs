@@ -3,7 +3,9 @@
 //! The leader of a shard commits a marker soon after the switch. A proposal or a read does not wait
 //! for that: a command names the active release itself, and a read commits the marker first.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quicraft_manager::{
@@ -11,35 +13,37 @@ use quicraft_manager::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::entry::{Command, Types};
+use super::entry::{Command, Format, Types};
 use super::limits::TIMEOUT;
 use super::state::ShardMachine;
-use super::time::is_paced;
 
 /// How often a replica that lacks the marker checks whether it has become the leader.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The number of outlines that a node remembers for each set of shards. Commands with further
+/// outlines are checked every time.
+const OUTLINES_MAX: usize = 4_096;
 
 /// The release and the entry format that the cluster has switched to. A proposer passes them on to
 /// a shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Active {
     pub(super) release: u64,
-    /// See [`Parts::is_paced`](super::entry::Parts::is_paced).
-    pub(super) is_paced: bool,
+    pub(super) format: Format,
 }
 
 impl Active {
     /// The value for an entry that does not depend on any switch.
     pub(super) const NONE: Self = Self {
         release: 0,
-        is_paced: false,
+        format: Format::Basic,
     };
 
     fn of(manager: &RaftManager) -> Self {
         // The release is read first, so that the protocol version is at least as recent.
         Self {
             release: manager.active_release().min(manager.transport().release()),
-            is_paced: is_paced(manager.active_protocol()),
+            format: Format::of(manager.active_protocol()),
         }
     }
 }
@@ -50,20 +54,39 @@ pub(super) struct ActiveRelease {
     /// Whether this node's own release and format are active. They then stay active for as long as
     /// the node runs.
     is_own: AtomicBool,
+    /// The outlines of the commands that the [older nodes](super::older_nodes) are known to
+    /// understand, for each set of shards.
+    outlines: Mutex<BTreeMap<String, BTreeSet<u64>>>,
 }
 
 impl ActiveRelease {
+    /// Returns whether the active release is known to understand the commands with this `outline`.
+    pub(super) fn understands(&self, family: &str, outline: u64) -> bool {
+        let outlines = self.outlines.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = outlines.get(family);
+        known.is_some_and(|known| known.contains(&outline))
+    }
+
+    /// Records that the active release understands the commands with this `outline`.
+    pub(super) fn record_understood(&self, family: &str, outline: u64) {
+        let mut outlines = self.outlines.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = outlines.entry(family.to_owned()).or_default();
+        if known.len() < OUTLINES_MAX {
+            known.insert(outline);
+        }
+    }
+
     pub(super) fn get(&self, manager: &RaftManager) -> Active {
         let own_release = manager.transport().release();
         if self.is_own.load(Ordering::Relaxed) {
             return Active {
                 release: own_release,
-                is_paced: true,
+                format: Format::Checked,
             };
         }
 
         let active = Active::of(manager);
-        if active.release == own_release && active.is_paced {
+        if active.release == own_release && active.format == Format::Checked {
             self.is_own.store(true, Ordering::Relaxed);
         }
         active
@@ -78,7 +101,7 @@ pub(super) async fn commit_marker(
     deadline: Instant,
 ) -> Result<Proposed<Types>, RequestError> {
     let options = RequestOptions::until(deadline).idempotent();
-    let marker = Command::marker(active.release, active.is_paced);
+    let marker = Command::marker(active.release, active.format);
     group.propose(marker, options).await
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Request, Response};
+use super::entry::{FirstUse, Request, Response};
 use crate::micros::MICROS_PER_SECOND;
 
 /// The bytes that an ID counts for, apart from its response. This is about its size in memory.
@@ -18,6 +18,10 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    pub(super) const fn is_empty(self) -> bool {
+        self.ids == 0
+    }
+
     /// Converts the limit `bytes_max` to the number of IDs at which the table counts as full.
     ///
     /// The responses to the commands in flight are not known yet, so those commands are refused only if
@@ -39,19 +43,44 @@ impl Usage {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub(super) struct Requests {
-    /// The time at which each response expires, and the response.
-    responses: BTreeMap<u128, (u64, Response)>,
-    /// The same times with their keys, in the order in which the responses expire.
+    responses: BTreeMap<u128, Remembered>,
+    /// The keys with the times at which they expire, in that order.
     #[serde(skip)]
     expiries: BTreeSet<(u64, u128)>,
     #[serde(skip)]
     bytes: u64,
 }
 
+/// The [service time](super::tables::Header::service_time) at which an ID expires, its response, and
+/// since format 4 the fingerprint of its command. This is a tuple, so that no field names are stored.
+#[derive(Debug, Serialize, Deserialize)]
+struct Remembered(
+    u64,
+    Response,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+);
+
+impl Remembered {
+    /// Returns the response to a later command with the same ID.
+    fn response_to(&self, request: Request) -> Response {
+        let Self(_expires, response, first) = self;
+        match (*first, request.fingerprint) {
+            (Some(fingerprint), Some(later)) if fingerprint != later => {
+                let response = response.value().cloned();
+                Response::Reused(Box::new(FirstUse {
+                    fingerprint,
+                    response,
+                }))
+            }
+            _ => response.clone(),
+        }
+    }
+}
+
 /// The serialized form of a table.
 #[derive(Deserialize)]
 struct Stored {
-    responses: BTreeMap<u128, (u64, Response)>,
+    responses: BTreeMap<u128, Remembered>,
 }
 
 impl From<Stored> for Requests {
@@ -59,9 +88,12 @@ impl From<Stored> for Requests {
         Self {
             expiries: responses
                 .iter()
-                .map(|(&key, &(expires, _))| (expires, key))
+                .map(|(&key, &Remembered(expires, ..))| (expires, key))
                 .collect(),
-            bytes: responses.values().map(|(_, response)| cost(response)).sum(),
+            bytes: responses
+                .values()
+                .map(|Remembered(_, response, _)| cost(response))
+                .sum(),
             responses,
         }
     }
@@ -100,7 +132,7 @@ impl Requests {
             && expires <= time
         {
             self.expiries.pop_first();
-            if let Some((_, response)) = self.responses.remove(&key) {
+            if let Some(Remembered(_, response, _)) = self.responses.remove(&key) {
                 self.bytes -= cost(&response);
             }
         }
@@ -129,8 +161,8 @@ impl Requests {
         time: u64,
         apply: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Response, E> {
-        if let Some((_, response)) = self.responses.get(&request.key) {
-            return Ok(response.clone());
+        if let Some(remembered) = self.responses.get(&request.key) {
+            return Ok(remembered.response_to(request));
         }
 
         let usage = self.usage();
@@ -143,12 +175,17 @@ impl Requests {
         }
 
         let response = apply()?;
+        // The command was not applied, so its ID stays free for the next attempt.
+        if matches!(response, Response::Overdue) {
+            return Ok(response);
+        }
+
         let retention = request.seconds.saturating_mul(MICROS_PER_SECOND);
         let expires = time.saturating_add(retention);
         self.bytes += cost(&response);
         self.expiries.insert((expires, request.key));
-        self.responses
-            .insert(request.key, (expires, response.clone()));
+        let remembered = Remembered(expires, response.clone(), request.fingerprint);
+        self.responses.insert(request.key, remembered);
         Ok(response)
     }
 }
@@ -164,6 +201,7 @@ mod tests {
             key,
             seconds: 1,
             bytes_max: 2 * (ID_BYTES + 8),
+            fingerprint: None,
         };
         let apply = || Ok::<_, ()>(Response::Value(Payload::concat(&[&time.to_le_bytes()])));
         // The leader has not applied the entry yet, so it still counts the IDs that expire there.

@@ -12,7 +12,7 @@ use quicraft_transport::task::detach;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::entry::{Command, Origin, Parts, Request, Stamp, Types};
+use super::entry::{Command, Format, Origin, Parts, Request, Stamp, Types};
 use super::limits::TIMEOUT;
 use super::payload::INLINE_BYTES;
 use super::retained::{Retained, Step};
@@ -163,7 +163,8 @@ fn empty_command(origin: Origin) -> Command {
     Command::new(Parts {
         origin,
         release: 0,
-        is_paced: false,
+        format: Format::Basic,
+        author: None,
         stamp: Stamp::default(),
         value: &[],
     })

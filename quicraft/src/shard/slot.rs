@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quicraft_manager::{Group, GroupName};
+use quicraft_manager::{Group, GroupName, RaftManager};
 use quicraft_storage::LogSizes;
 use quicraft_storage::restart::RestartCheck;
 use tokio::sync::{Semaphore, watch};
@@ -25,6 +25,7 @@ const FIRST_CHECKS_MAX: usize = 1_024;
 pub(crate) struct Replica {
     pub(crate) group: Group<Types, ShardMachine>,
     pub(crate) machine: ShardMachine,
+    pub(super) manager: RaftManager,
     pub(super) log: Arc<dyn LogSizes>,
     pub(crate) published: Arc<Published>,
     pub(crate) waiters: Arc<Waiters>,

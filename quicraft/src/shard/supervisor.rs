@@ -15,6 +15,7 @@ use super::entry::Types;
 use super::host::Host;
 use super::queries::Subscriptions;
 use super::releases::commit_markers;
+use super::retention::Retention;
 use super::slot::Slot;
 use super::snapshots::Schedule;
 use super::state::{Published, ShardMachine};
@@ -109,11 +110,18 @@ impl Supervisor {
             clock: &self.clock,
             due: published.due.subscribe(),
         };
+        let retention = Retention {
+            group,
+            manager,
+            published,
+            clock: &self.clock,
+            period: self.host.settings.request_retention,
+        };
         let me = manager.transport().node_id().get();
         join5(
             snapshots.run(&self.host),
             commit_markers(group, manager, &published.release),
-            timers.run(),
+            join(timers.run(), retention.run()),
             self.adopt_proposals(me),
             join(
                 self.subscriptions.waiters.run(group, &self.machine),

@@ -3,7 +3,8 @@
 //! They are stored as sections, each of which is a little-endian `u64` length and an encoded value.
 //! Format 1 has only the session table. Format 2 starts with [`HAS_HEADER`] and the [`Header`],
 //! followed by the request IDs if there are any, and then the session table. Format 3 differs only in
-//! that its header has a [`Pace`].
+//! that its header has a [`Pace`]. Format 4 adds [`Header::outages`], and the fingerprints of the
+//! commands with a request ID.
 
 use std::io::{self, Read, Write};
 
@@ -14,7 +15,7 @@ use quicraft_transport::openraft_010::LargeValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Origin, Response, Stamp, Time};
+use super::entry::{Format, Origin, Response, Stamp, Time};
 use super::pace::Pace;
 use super::requests::{Requests, Usage};
 use crate::Digest;
@@ -40,6 +41,10 @@ pub(super) struct Header {
     pub(super) cluster: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) restored_at: u64,
+    /// The part of `time` in which the shard is not known to have served, or `None` before the first
+    /// entry in format 4.
+    #[serde(skip_serializing_if = "is_default")]
+    outages: Option<u64>,
     /// Whether a section of request IDs follows. This is set only in the stored form.
     #[serde(skip_serializing_if = "is_default")]
     has_requests: bool,
@@ -52,7 +57,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl Header {
     /// Moves the time forward to that of an entry, by at least a microsecond once the shard has a
     /// time.
-    pub(super) fn advance(&mut self, stamp: Stamp) {
+    pub(super) fn advance(&mut self, format: Format, stamp: Stamp) {
+        let previous_time = self.time;
         let is_restore = stamp.cluster != 0 && stamp.cluster != self.cluster;
         let stamped_time = match stamp.time {
             Time::Paced(reading) => {
@@ -79,6 +85,36 @@ impl Header {
             self.cluster = stamp.cluster;
             self.restored_at = self.time;
         }
+
+        if format == Format::Checked {
+            self.outages.get_or_insert(0);
+        }
+        if let Some(outages) = &mut self.outages
+            && !stamp.is_serving
+        {
+            *outages += self.time - previous_time;
+        }
+    }
+
+    /// Returns the highest format of the entries so far.
+    pub(super) const fn format(&self) -> Format {
+        if self.outages.is_some() {
+            Format::Checked
+        } else if self.pace.is_some() {
+            Format::Paced
+        } else {
+            Format::Basic
+        }
+    }
+
+    /// Returns the time by which request IDs expire. It stands still during an outage.
+    pub(super) fn service_time(&self) -> u64 {
+        self.time.saturating_sub(self.outages.unwrap_or(0))
+    }
+
+    /// Moves the time to the point at which [`Self::service_time`] returns `time`.
+    pub(super) fn set_service_time(&mut self, time: u64) {
+        self.time = time.saturating_add(self.outages.unwrap_or(0));
     }
 
     /// Returns whether any entry has given the shard a time.
@@ -125,7 +161,7 @@ impl Tables {
         apply: impl FnOnce() -> io::Result<Response>,
     ) -> io::Result<Response> {
         let id = origin.id;
-        let time = self.header.time;
+        let time = self.header.service_time();
         self.requests.expire(time);
 
         let response = match self.sessions.judge(id, index) {

@@ -9,23 +9,15 @@ use std::time::{Duration, SystemTime};
 use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
 use quicraft_transport::GroupId;
 
-use super::entry::{Command, Parts, Stamp, Time};
+use super::entry::{Command, Format, Parts, Stamp, Time};
 use super::pace::{Reading, SLEW};
-use super::state::Published;
+use super::state::{Latest, Published};
 use crate::micros::{TIME_MAX, micros_of};
-
-/// The first protocol version whose nodes can read entries and snapshots in format 3.
-const PACED_SINCE: u16 = 7;
 
 /// Returns whether every node of `cluster` can read times and request IDs. A release is recorded
 /// only once all nodes use protocol version 6.
 pub(super) const fn has_time(cluster: &MetaState) -> bool {
     cluster.release.is_some()
-}
-
-/// Returns whether a cluster that has switched to `protocol` writes format 3.
-pub(super) fn is_paced(protocol: Option<u16>) -> bool {
-    protocol.is_some_and(|version| version >= PACED_SINCE)
 }
 
 /// Returns a number that changes whenever a shard may have lost commands, or 0 if that has never
@@ -50,6 +42,19 @@ fn micros_in(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Estimates the current time of a shard on any of its replicas, from the `latest` entry and a
+/// `reading` of this node's clock. If the two disagree, the later time counts.
+pub(super) fn estimate(latest: &Latest, reading: ClockReading) -> u64 {
+    let elapsed = micros_in(latest.at.elapsed());
+    let counted = latest.header.time.saturating_add(elapsed);
+    // The leader may know that a majority agrees, even if this node does not.
+    let reading = Reading {
+        is_agreed: true,
+        ..convert(reading)
+    };
+    counted.max(latest.header.current_pace().advance(reading).time)
+}
+
 /// Stamps the commands of one replica.
 #[derive(Debug)]
 pub(super) struct ShardClock {
@@ -60,6 +65,8 @@ pub(super) struct ShardClock {
     /// A cache of [`has_time`], which never becomes `false` again.
     has_time: AtomicBool,
     group: GroupId,
+    /// The longest time without an applied entry that does not count as an outage.
+    silence_max: Duration,
 }
 
 impl ShardClock {
@@ -68,6 +75,7 @@ impl ShardClock {
         meta: Meta,
         clock_id: u64,
         group: GroupId,
+        silence_max: Duration,
     ) -> Self {
         Self {
             state,
@@ -75,6 +83,7 @@ impl ShardClock {
             clock_id,
             has_time: AtomicBool::new(false),
             group,
+            silence_max,
         }
     }
 
@@ -113,9 +122,24 @@ impl ShardClock {
         NonZeroU64::new(time).unwrap_or(NonZeroU64::MIN)
     }
 
-    fn stamp(&self, parts: Parts<'_>, time: Time) -> Command {
+    /// Stamps a command in the highest format that its proposer, the shard or this node knows of.
+    /// `reading` is the time for format 3 and later, and `now` is the time for format 2.
+    fn stamp(&self, command: Command, now: SystemTime, reading: Option<Reading>) -> Command {
+        let Some(parts) = command.parts() else {
+            return command;
+        };
         let latest = self.state.latest();
-        let era = era_of(&self.meta.state(), self.group);
+        let cluster = self.meta.state();
+        let known_format = latest.header.format().max(Format::of(cluster.protocol));
+        let format = parts.format.max(known_format);
+        let reading = reading.filter(|_| format >= Format::Paced);
+        let (format, time) = match reading {
+            Some(reading) => (format, Time::Paced(reading)),
+            None => (Format::Basic, Time::Plain(self.plain_time(now))),
+        };
+        let silence = reading.and_then(|reading| latest.header.pace?.age_at(reading));
+
+        let era = era_of(&cluster, self.group);
         // After a restart, the cluster state may not have reached the shard's latest repair yet. The
         // recorded era is then slightly ahead, whereas that of another cluster is far away.
         let recorded_lead = latest.header.cluster.wrapping_sub(era);
@@ -126,12 +150,13 @@ impl ShardClock {
             time,
             cluster: if is_recorded { 0 } else { era },
             ids_max: request.map(|request| latest.requests.ids_in(request.bytes_max)),
+            is_serving: silence.is_some_and(|silence| silence <= micros_in(self.silence_max)),
         };
-        Command::new(Parts { stamp, ..parts })
-    }
-
-    fn is_paced(&self) -> bool {
-        self.state.latest().header.pace.is_some() || is_paced(self.meta.state().protocol)
+        Command::new(Parts {
+            format,
+            stamp,
+            ..parts
+        })
     }
 }
 
@@ -156,19 +181,10 @@ impl Stamper<Command> for ShardStamper {
     }
 
     fn stamp(&self, command: Command, now: SystemTime) -> Command {
-        let time = Time::Plain(self.0.plain_time(now));
-        match command.parts() {
-            Some(parts) => self.0.stamp(parts, time),
-            None => command,
-        }
+        self.0.stamp(command, now, None)
     }
 
     fn stamp_reading(&self, command: Command, reading: ClockReading) -> Command {
-        match command.parts() {
-            Some(parts) if parts.is_paced || self.0.is_paced() => {
-                self.0.stamp(parts, Time::Paced(convert(reading)))
-            }
-            _ => self.stamp(command, reading.time),
-        }
+        self.0.stamp(command, reading.time, Some(convert(reading)))
     }
 }

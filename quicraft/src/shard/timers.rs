@@ -1,21 +1,25 @@
-//! Makes a shard's leader append an entry when a timer is due.
+//! Makes a shard's leader append an entry when a timer is due, and makes a read wait for a timer that
+//! is overdue.
 //!
 //! Timers fire while any entry is applied, if the entry's time has reached them. An extra entry is
 //! therefore harmless, and a leader needs to know nothing about its predecessor's attempts.
 
 use std::time::Duration;
 
-use quicraft_manager::{Group, Meta, RaftManager};
+use futures_util::FutureExt as _;
+use openraft::ReadPolicy;
+use quicraft_manager::{Group, Meta, RaftManager, RequestError};
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::entry::Types;
+use super::entry::{Response, Types};
 use super::limits::TIMEOUT;
 use super::pace::SLEW;
 use super::releases::{Active, commit_marker};
+use super::slot::Replica;
 use super::state::ShardMachine;
-use super::time::{ShardClock, has_time};
+use super::time::{ShardClock, estimate, has_time};
 
 /// How often a leader that cannot read the cluster's time checks whether a command has started the
 /// shard's time.
@@ -23,6 +27,53 @@ const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after an entry could not be committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How many microseconds a timer may be overdue in the state that a linearizable read sees. A healthy
+/// leader fires a timer sooner than this, so that reads rarely have to commit an entry.
+const OVERDUE_MAX: u64 = 10_000;
+
+impl Replica {
+    /// Fires the timers that are overdue, and waits until this replica reflects that. A linearizable
+    /// read calls this once the replica has caught up.
+    pub(super) async fn fire_overdue_timers(&self, deadline: Instant) -> Result<(), RequestError> {
+        if !self.may_have_overdue_timer() {
+            return Ok(());
+        }
+        // Boxed to keep the future of every other read small.
+        self.commit_until_fired(deadline).boxed().await
+    }
+
+    fn next_timer(&self) -> Option<u64> {
+        *self.published.due.borrow()
+    }
+
+    fn may_have_overdue_timer(&self) -> bool {
+        let Some(due) = self.next_timer() else {
+            return false;
+        };
+        let latest = self.published.latest();
+        let is_overdue = |reading| due.saturating_add(OVERDUE_MAX) < estimate(&latest, reading);
+        // A node that has just started may not know the time yet.
+        latest.header.has_time() && self.manager.clock().read().is_none_or(is_overdue)
+    }
+
+    /// Commits markers until one of them leaves no timer due. Only the leader's stamp has the
+    /// shard's exact time, so this does not rely on the estimate.
+    async fn commit_until_fired(&self, deadline: Instant) -> Result<(), RequestError> {
+        loop {
+            let marker = commit_marker(&self.group, Active::NONE, deadline).await?;
+            self.group.read(ReadPolicy::ReadIndex, deadline).await?;
+            // The fencing token of a shard that has a time is that time.
+            let has_backlog = matches!(
+                (self.next_timer(), marker.response),
+                (Some(due), Response::Token(time)) if due < time
+            );
+            if !has_backlog {
+                return Ok(());
+            }
+        }
+    }
+}
 
 /// Fires the timers of one replica.
 pub(super) struct Timers<'a> {

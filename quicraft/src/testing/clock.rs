@@ -32,9 +32,8 @@ impl TestCluster {
     /// Moves the [time](crate::Context::time) of all nodes forward, including those that start
     /// later. Timeouts and certificates are not affected.
     ///
-    /// Timers that have become due fire before the next command. To see their effect without a
-    /// command, use [`Shard::wait_for`](crate::Shard::wait_for). A node that cannot reach a
-    /// majority follows within 10 s after it can again.
+    /// Timers that have become due fire before the next command or linearizable read. A node that
+    /// cannot reach a majority follows within 10 s after it can again.
     pub async fn advance_time(&self, by: Duration) {
         self.clock.advance(by);
 

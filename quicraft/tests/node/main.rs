@@ -20,6 +20,7 @@ mod jobs;
 mod limits;
 #[cfg(unix)]
 mod lost_files;
+mod new_commands;
 #[path = "../../examples/notes.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod notes;

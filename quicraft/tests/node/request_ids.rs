@@ -1,13 +1,15 @@
 //! Commands that carry an ID from the application's own client.
 
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Error, ErrorKind, Node, NodeBuilder, StateMachine};
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
-use crate::{PATIENCE, assert_error, cluster, count, counters, shard, transfer};
+use crate::{PATIENCE, assert_error, cluster, count, counters, leader, shard, transfer};
 
 async fn once(node: &Node, id: &str) -> Result<u64, Error> {
     shard(node, "a").propose_once(id, "a".to_owned()).await
@@ -44,6 +46,83 @@ async fn full_table_refuses_new_ids_until_old_ones_expire() {
     cluster.advance_time(retention).await;
     assert_eq!(once(node, "third").await.unwrap(), 3);
     assert_eq!(once(node, "first").await.unwrap(), 4);
+    cluster.shutdown().await.unwrap();
+}
+
+/// Counts the commands, each of which has the tags of some names.
+#[derive(Default, Serialize, Deserialize)]
+struct Tagging(u64);
+
+impl StateMachine for Tagging {
+    type Command = HashMap<String, HashSet<u8>>;
+    type Response = u64;
+
+    fn apply(&mut self, _: Self::Command) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn id_is_refused_for_another_command_but_not_for_another_order_of_a_map() {
+    let tagging = |node: NodeBuilder| node.shards::<Tagging>("tags", 1);
+    let cluster = TestCluster::start(3, tagging).await.unwrap();
+    let tags = |names: u8| {
+        (0..names)
+            .map(|name| (name.to_string(), (0..20).collect()))
+            .collect()
+    };
+    for node in cluster.nodes() {
+        let shard = node.shards::<Tagging>("tags").unwrap().for_key("");
+        assert_eq!(shard.propose_once("id", tags(20)).await.unwrap(), 1);
+        let error = shard.propose_once("id", tags(21)).await.unwrap_err();
+        assert_error(&error, ErrorKind::RequestIdReused, "tags/0");
+        assert_eq!(error.first_response(), Some(1_u64));
+        assert_eq!(shard.read(|state| state.0).await.unwrap(), 1);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn id_outlasts_an_outage_of_all_nodes() {
+    let mut cluster = cluster(3).await;
+    assert_eq!(once(cluster.node(1), "id").await.unwrap(), 1);
+    for id in 1..=3 {
+        cluster.kill(id).await.unwrap();
+    }
+    cluster.advance_time(Duration::from_secs(3_600)).await;
+    for id in 1..=3 {
+        cluster.restart(id).await.unwrap();
+    }
+    for node in cluster.nodes() {
+        assert_eq!(once(node, "id").await.unwrap(), 1);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// The leader and its clock stay the same, so only the silence in the log shows the outage.
+#[tokio::test(flavor = "multi_thread")]
+async fn id_outlasts_a_lost_majority_and_expires_while_its_shard_is_idle() {
+    let retention = Duration::from_secs(5);
+    let brief = move |node| counters(node).remember_requests(retention, 1 << 20);
+    let mut cluster = TestCluster::start(2, brief).await.unwrap();
+    let leader = leader(cluster.node(1), "a").await;
+    assert_eq!(once(cluster.node(leader), "id").await.unwrap(), 1);
+    cluster.partition([leader]);
+    sleep(retention).await;
+    cluster.heal();
+    let node = cluster.node(leader);
+    assert_eq!(once(node, "id").await.unwrap(), 1);
+
+    // Only the leader's own markers can show that the shard serves during these pauses.
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        sleep(retention).await;
+        if once(node, "id").await.unwrap() == 2 {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the ID has not expired");
+    }
     cluster.shutdown().await.unwrap();
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use quicraft::certs::WallClock;
 use quicraft::testing::TestCluster;
-use quicraft::{Context, ErrorKind, Node, NodeBuilder, Shard, StateMachine};
+use quicraft::{Context, ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -118,6 +118,106 @@ async fn leader_whose_clock_is_years_wrong_neither_expires_timers_nor_stops_time
         assert!(time > first.time && time <= WallClock::system_time() + PATIENCE);
         fired(leader, count).await;
     }
+    cluster.shutdown().await.unwrap();
+}
+
+/// Tokens that all expire an hour after they were issued.
+#[derive(Default, Serialize, Deserialize)]
+struct Tokens {
+    count: u32,
+    expiry: Option<SystemTime>,
+}
+
+impl StateMachine for Tokens {
+    /// The number of tokens to issue.
+    type Command = u32;
+    /// The number of tokens before the command.
+    type Response = u32;
+
+    fn apply_with_context(&mut self, issued: u32, context: &Context) -> u32 {
+        if issued > 0 {
+            self.expiry = Some(context.time() + HOUR);
+        }
+        self.count += issued;
+        self.count - issued
+    }
+
+    fn next_timer(&self) -> Option<SystemTime> {
+        self.expiry.filter(|_| self.count > 0)
+    }
+
+    fn on_timer(&mut self, _: &Context) {
+        self.count -= 1;
+    }
+}
+
+impl Queryable for Tokens {
+    type Query = ();
+    type Output = u32;
+
+    fn query(&self, (): &()) -> u32 {
+        self.count
+    }
+}
+
+fn tokens(node: &Node) -> Shard<Tokens> {
+    let shards = node.shards("tokens").unwrap();
+    shards.for_key("").with_timeout(PATIENCE)
+}
+
+async fn cluster_with_tokens() -> TestCluster {
+    let declare = |node: NodeBuilder| {
+        let node = node.shards::<Tokens>("tokens", 1).queries::<Tokens>();
+        node.replicas("tokens", 2)
+    };
+    TestCluster::start(3, declare).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_sees_an_overdue_timer_after_an_outage_or_in_a_backlog() {
+    let mut cluster = cluster_with_tokens().await;
+    let holders = tokens(cluster.node(1)).replicas();
+    for issued in [1, 100_000] {
+        tokens(cluster.node(1)).propose(issued).await.unwrap();
+        for id in 1..=3 {
+            cluster.kill(id).await.unwrap();
+        }
+        cluster.advance_time(2 * HOUR).await;
+        for id in 1..=3 {
+            cluster.restart(id).await.unwrap();
+        }
+
+        let [first, second, third] = [1, 2, 3].map(|id| tokens(cluster.node(id)));
+        let holder = tokens(cluster.node(holders[0]));
+        let seen = tokio::try_join!(
+            holder.read(|state| state.count),
+            first.query(()),
+            second.query(()),
+            third.query(()),
+            first.propose(0),
+        );
+        assert_eq!(seen.unwrap(), (0, 0, 0, 0, 0), "of {issued} tokens");
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_commit_nothing_while_no_timer_is_due() {
+    let cluster = cluster_with_tokens().await;
+    let shard = tokens(cluster.node(1));
+    shard.propose(1).await.unwrap();
+    compare_clocks(&cluster).await;
+    let holder = tokens(cluster.node(shard.replicas()[0]));
+    let (_, before) = holder.read_local(0, |_| ()).await.unwrap();
+    let rounds = 50;
+    for _ in 0..rounds {
+        for node in cluster.nodes() {
+            assert_eq!(tokens(node).query(()).await.unwrap(), 1);
+        }
+    }
+    // Comparisons and elections commit a few entries too.
+    let (_, after) = holder.read_local(0, |_| ()).await.unwrap();
+    assert!(after - before < rounds / 2, "{before} to {after}");
     cluster.shutdown().await.unwrap();
 }
 

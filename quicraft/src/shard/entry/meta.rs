@@ -127,6 +127,7 @@ mod tests {
     use quicraft_transport::openraft_010::{ValueForm, decode_value};
     use serde::de::DeserializeOwned;
 
+    use super::super::Format;
     use super::*;
 
     /// The forms, each with a size limit that allows or prevents MessagePack.
@@ -179,7 +180,7 @@ mod tests {
 
     #[test]
     fn shard_command_keeps_its_bytes_in_every_encoding() {
-        let header = Command::marker(0, false);
+        let header = Command::marker(0, Format::Basic);
         for length in (0..300).chain([1 << 16, 1 << 20]) {
             let bytes = Bytes::from([header.bytes(), &vec![7; length]].concat());
             let command = Command::Shard(Payload::concat(&[&bytes]));

@@ -16,7 +16,9 @@ use bytes::BytesMut;
 use openraft::impls::TokioRuntime;
 use quicraft_manager::{CommandId, MetaCommand, MetaRefusal};
 use quicraft_transport::openraft_010::lean::Lean;
-use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, decode_value};
+use quicraft_transport::openraft_010::{
+    CodecError, ValueEncoder, ValueForm, check_decoded, decode_value,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,9 @@ const EXTENDED: u8 = 3;
 /// The version of a [`Command`] in format 3, which is laid out like an [`EXTENDED`] one. Its time is
 /// followed by the rest of a [`Reading`], and by the limit on request IDs if it has a request.
 const PACED: u8 = 4;
+/// The version of a [`Command`] in format 4, which is laid out like a [`PACED`] one, and may have the
+/// [`CHECKED_FLAGS`].
+const CHECKED: u8 = 5;
 /// The flag for the release that was active on the proposing node.
 const HAS_RELEASE: u8 = 1;
 /// The flag for a [`Request`].
@@ -38,7 +43,13 @@ const HAS_REQUEST: u8 = 2;
 /// The flags for the time and the cluster in a [`Stamp`].
 const HAS_TIME: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
-const KNOWN_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
+const EXTENDED_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
+/// The flags for [`Parts::author`] and [`Request::fingerprint`].
+const HAS_AUTHOR: u8 = 16;
+const HAS_FINGERPRINT: u8 = 32;
+/// The flag for [`Stamp::is_serving`], which has no field.
+const IS_SERVING: u8 = 64;
+const CHECKED_FLAGS: u8 = HAS_AUTHOR | HAS_FINGERPRINT | IS_SERVING;
 /// The size of the longest header with its optional fields. A typical header has 45 bytes.
 const HEADER_BYTES_MAX: usize = {
     // The longest encoding of a `u64`.
@@ -50,7 +61,9 @@ const HEADER_BYTES_MAX: usize = {
     let reading = 3 * integer + 1 + 8;
     let ids_max = integer;
     let cluster = integer;
-    header + flags + release + request + reading + ids_max + cluster
+    let author = integer;
+    let fingerprint = 8;
+    header + flags + release + request + reading + ids_max + cluster + author + fingerprint
 };
 
 /// The capacity of [`BUFFER`]. A longer value takes over the buffer's memory instead of being
@@ -85,6 +98,30 @@ pub(crate) enum Command {
     Meta(#[serde(serialize_with = "meta::serialize")] Arc<MetaCommand>),
 }
 
+/// The format of an entry, which selects the rules by which it is applied. A shard keeps the rules of
+/// the highest format that it has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// Format 2, or format 1 for an entry without optional fields.
+    Basic,
+    /// Format 3, in which the time has a [pace](super::pace).
+    Paced,
+    /// Format 4, which refuses a command that reuses a request ID or would overtake a timer, stops at
+    /// ignored data, and keeps request IDs during an outage.
+    Checked,
+}
+
+impl Format {
+    /// Returns the format of a cluster that has switched to the protocol version `protocol`.
+    pub(crate) const fn of(protocol: Option<u16>) -> Self {
+        match protocol {
+            None | Some(..7) => Self::Basic,
+            Some(7..10) => Self::Paced,
+            Some(10..) => Self::Checked,
+        }
+    }
+}
+
 /// The contents of a [`Command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Parts<'a> {
@@ -93,9 +130,11 @@ pub(crate) struct Parts<'a> {
     /// so. The command therefore never runs under an older release, even if it reaches the log
     /// before the release marker.
     pub(crate) release: u64,
-    /// Whether the command is in format 3. A proposer sets this once the cluster has switched to
-    /// protocol version 7, because the leader may not know of that yet.
-    pub(crate) is_paced: bool,
+    /// A proposer sets the format that the cluster has switched to, because the leader may not know
+    /// of that switch yet.
+    pub(crate) format: Format,
+    /// The release that the proposing node runs, which has encoded the value. Only format 4 stores it.
+    pub(crate) author: Option<u64>,
     pub(crate) stamp: Stamp,
     pub(crate) value: &'a [u8],
 }
@@ -116,18 +155,41 @@ impl Parts<'_> {
         if self.stamp.cluster != 0 {
             flags |= HAS_CLUSTER;
         }
+        if self.format < Format::Checked {
+            return flags;
+        }
+
+        if self.author.is_some() {
+            flags |= HAS_AUTHOR;
+        }
+        if self.fingerprint().is_some() {
+            flags |= HAS_FINGERPRINT;
+        }
+        if self.stamp.is_serving {
+            flags |= IS_SERVING;
+        }
         flags
     }
 
-    /// Returns the version of the layout. If the command has a time, the format of that time
-    /// determines the version.
+    fn fingerprint(&self) -> Option<u64> {
+        self.origin.request?.fingerprint
+    }
+
+    /// Returns the version of the layout.
     fn version(&self) -> u8 {
-        match self.stamp.time {
-            Time::Paced(_) => PACED,
-            Time::Plain(_) => EXTENDED,
-            Time::None if self.is_paced => PACED,
-            Time::None if self.flags() != 0 => EXTENDED,
-            Time::None => PLAIN,
+        debug_assert!(
+            match self.stamp.time {
+                Time::None => true,
+                Time::Plain(_) => self.format == Format::Basic,
+                Time::Paced(_) => self.format >= Format::Paced,
+            },
+            "the format determines the layout of the time"
+        );
+        match self.format {
+            Format::Checked => CHECKED,
+            Format::Paced => PACED,
+            Format::Basic if self.flags() != 0 => EXTENDED,
+            Format::Basic => PLAIN,
         }
     }
 }
@@ -165,6 +227,8 @@ pub(crate) struct Request {
     /// This ID is refused if the shard's table of IDs has reached this size in bytes. See
     /// [`Stamp::ids_max`].
     pub(crate) bytes_max: u64,
+    /// A hash of the command, which equal commands share. Only format 4 stores it.
+    pub(crate) fingerprint: Option<u64>,
 }
 
 impl Request {
@@ -173,6 +237,7 @@ impl Request {
         key: 0,
         seconds: 0,
         bytes_max: 0,
+        fingerprint: None,
     };
 
     pub(crate) fn new(id: &[u8], retention: Duration, bytes_max: u64) -> Self {
@@ -190,6 +255,7 @@ impl Request {
             key: u128::from_be_bytes(key),
             seconds,
             bytes_max,
+            fingerprint: None,
         }
     }
 }
@@ -205,6 +271,42 @@ pub(crate) struct Stamp {
     /// command with a request and a [`Reading`] has this. Responses may have other sizes in other
     /// releases, so the leader converts the limit in bytes to a number on which all replicas agree.
     pub(crate) ids_max: Option<u64>,
+    /// Whether the shard has recently applied another entry of this leader. Only then does the time
+    /// since the previous entry count towards the retention of request IDs. Only format 4 stores it.
+    pub(crate) is_serving: bool,
+}
+
+impl Stamp {
+    /// Decodes the stamp of an entry with `flags` from the start of `rest`, and advances past it.
+    fn take(rest: &mut &[u8], format: Format, flags: u8) -> Option<Self> {
+        let has_flag = |flag: u8| flags & flag != 0;
+        let mut stamp = Self {
+            is_serving: has_flag(IS_SERVING),
+            ..Self::default()
+        };
+        if has_flag(HAS_TIME) {
+            let time = take(rest)?;
+            if format >= Format::Paced {
+                let (uncertainty, is_agreed, clock_id, uptime) = take(rest)?;
+                stamp.time = Time::Paced(Reading {
+                    time,
+                    uncertainty,
+                    is_agreed,
+                    clock_id: u64::from_be_bytes(clock_id),
+                    uptime,
+                });
+                if has_flag(HAS_REQUEST) {
+                    stamp.ids_max = Some(take(rest)?);
+                }
+            } else if let Some(time) = NonZeroU64::new(time) {
+                stamp.time = Time::Plain(time);
+            }
+        }
+        if has_flag(HAS_CLUSTER) {
+            stamp.cluster = take(rest)?;
+        }
+        Some(stamp)
+    }
 }
 
 /// The time in a [`Stamp`].
@@ -214,7 +316,7 @@ pub(crate) enum Time {
     None,
     /// Microseconds since 1970, in format 2.
     Plain(NonZeroU64),
-    /// The leader's clocks, in format 3.
+    /// The leader's clocks, since format 3.
     Paced(Reading),
 }
 
@@ -267,16 +369,25 @@ impl Command {
         if parts.stamp.cluster != 0 {
             buffer.put(parts.stamp.cluster);
         }
+        if version == CHECKED {
+            if let Some(author) = parts.author {
+                buffer.put(author);
+            }
+            if let Some(fingerprint) = parts.fingerprint() {
+                buffer.put(fingerprint.to_be_bytes());
+            }
+        }
 
         Self::Shard(Payload::concat(&[buffer.written(), parts.value]))
     }
 
     /// Creates an entry that has no command, and switches the shard to `release`.
-    pub(crate) fn marker(release: u64, is_paced: bool) -> Self {
+    pub(crate) fn marker(release: u64, format: Format) -> Self {
         Self::new(Parts {
             origin: Origin::MARKER,
             release,
-            is_paced,
+            format,
+            author: None,
             stamp: Stamp::default(),
             value: &[],
         })
@@ -286,16 +397,17 @@ impl Command {
     pub(crate) fn parts(&self) -> Option<Parts<'_>> {
         let rest = &mut self.bytes();
         let (version, client, opened, sequence, ahead): Header = take(rest)?;
-        let flags: u8 = match version {
-            PLAIN => 0,
-            EXTENDED | PACED => take(rest)?,
+        let (format, known_flags) = match version {
+            PLAIN | EXTENDED => (Format::Basic, EXTENDED_FLAGS),
+            PACED => (Format::Paced, EXTENDED_FLAGS),
+            CHECKED => (Format::Checked, EXTENDED_FLAGS | CHECKED_FLAGS),
             _ => return None,
         };
-        if flags & !KNOWN_FLAGS != 0 {
+        let flags: u8 = if version == PLAIN { 0 } else { take(rest)? };
+        if flags & !known_flags != 0 {
             return None;
         }
         let has_flag = |flag: u8| flags & flag != 0;
-        let is_paced = version == PACED;
 
         let mut release = 0;
         if has_flag(HAS_RELEASE) {
@@ -308,30 +420,17 @@ impl Command {
                 key: u128::from_be_bytes(take(rest)?),
                 seconds: take(rest)?,
                 bytes_max: take(rest)?,
+                fingerprint: None,
             });
         }
 
-        let mut stamp = Stamp::default();
-        if has_flag(HAS_TIME) {
-            let time = take(rest)?;
-            if is_paced {
-                let (uncertainty, is_agreed, clock_id, uptime) = take(rest)?;
-                stamp.time = Time::Paced(Reading {
-                    time,
-                    uncertainty,
-                    is_agreed,
-                    clock_id: u64::from_be_bytes(clock_id),
-                    uptime,
-                });
-                if request.is_some() {
-                    stamp.ids_max = Some(take(rest)?);
-                }
-            } else if let Some(time) = NonZeroU64::new(time) {
-                stamp.time = Time::Plain(time);
-            }
+        let stamp = Stamp::take(rest, format, flags)?;
+        let mut author = None;
+        if has_flag(HAS_AUTHOR) {
+            author = Some(take(rest)?);
         }
-        if has_flag(HAS_CLUSTER) {
-            stamp.cluster = take(rest)?;
+        if has_flag(HAS_FINGERPRINT) {
+            request.as_mut()?.fingerprint = Some(u64::from_be_bytes(take(rest)?));
         }
 
         let origin = Origin {
@@ -346,14 +445,15 @@ impl Command {
         Some(Parts {
             origin,
             release,
-            is_paced,
+            format,
+            author,
             stamp,
             value: rest,
         })
     }
 
     pub(crate) fn is_extended(&self) -> bool {
-        matches!(self.bytes().first(), Some(&(EXTENDED | PACED)))
+        matches!(self.bytes().first(), Some(&(EXTENDED | PACED | CHECKED)))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -436,6 +536,29 @@ pub(crate) enum Response {
     Done,
     /// The `meta` group refused a command. This is encoded like `MetaReply::Refused`.
     Refused(#[serde(deserialize_with = "meta::refusal")] Box<MetaRefusal>),
+    /// The command was not applied, because its request ID belongs to another fingerprint.
+    Reused(Box<FirstUse>),
+    /// The command was not applied, because not all timers that are due have fired.
+    Overdue,
+}
+
+impl Response {
+    /// Returns the application's encoded response that this contains, if any.
+    pub(crate) fn value(&self) -> Option<&Payload> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Reused(first) => first.response.as_ref(),
+            _ => None,
+        }
+    }
+}
+
+/// The command that has first used a request ID.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FirstUse {
+    pub(crate) fingerprint: u64,
+    /// The encoded response, unless it could not be encoded.
+    pub(crate) response: Option<Payload>,
 }
 
 /// Encodes a new command with its field names, so that later releases can decode it. `bytes_max`
@@ -481,6 +604,27 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     decode_value(ValueForm::Named, bytes)
 }
 
+/// Checks that `command` has all data of the `bytes` from which it was decoded.
+pub(crate) fn check_complete<T: Serialize>(
+    bytes: &[u8],
+    command: &T,
+    may_ignore: fn(&str) -> bool,
+) -> Result<(), CodecError> {
+    if bytes.len() > BUFFER_BYTES {
+        let buffer = &mut BytesMut::with_capacity(bytes.len());
+        return check_decoded(bytes, command, may_ignore, buffer);
+    }
+
+    let mut buffer = BUFFER.take();
+    buffer.reserve(BUFFER_BYTES);
+    let checked = check_decoded(bytes, command, may_ignore, &mut buffer);
+    if buffer.capacity() <= BUFFER_BYTES {
+        buffer.clear();
+        BUFFER.set(buffer);
+    }
+    checked
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -499,7 +643,8 @@ mod tests {
                 request: None,
             },
             release: 0,
-            is_paced: false,
+            format: Format::Basic,
+            author: None,
             stamp: Stamp::default(),
             value: &[9],
         };
@@ -510,8 +655,8 @@ mod tests {
         let request = Request::new(b"abc", Duration::from_millis(1_500), 6);
         let time = Time::Plain(NonZeroU64::new(10).unwrap());
         (full.origin.request, full.stamp.time, full.stamp.cluster) = (Some(request), time, 11);
-        let is_paced = true;
-        let mut paced = Parts { is_paced, ..full };
+        let format = Format::Paced;
+        let mut paced = Parts { format, ..full };
         paced.stamp.ids_max = Some(15);
         paced.stamp.time = Time::Paced(Reading {
             time: 10,
@@ -534,7 +679,7 @@ mod tests {
                 &[&[3], &session, &[1, 7, 9]],
             ),
             (full, &[&[3], &session, &[15, 7], &key, &[2, 6, 10, 11, 9]]),
-            (Parts { is_paced, ..plain }, &[&[4], &session, &[0, 9]]),
+            (Parts { format, ..plain }, &[&[4], &session, &[0, 9]]),
             (
                 paced,
                 &[&[4], &session, &[15, 7], &key, &[2, 6], &stamp, &[9]],
@@ -545,6 +690,29 @@ mod tests {
             assert_eq!(*command.bytes(), *bytes.concat());
             assert_eq!(command.parts(), Some(parts));
         }
+    }
+
+    #[test]
+    fn only_format_4_stores_the_author_the_fingerprint_and_the_service() {
+        let request = Request {
+            fingerprint: Some(9),
+            ..Request::ALWAYS_REFUSED
+        };
+        let marker = Command::marker(0, Format::Checked);
+        let mut parts = marker.parts().unwrap();
+        parts.origin.request = Some(request);
+        parts.author = Some(7);
+        parts.stamp.is_serving = true;
+
+        let checked = Command::new(parts);
+        let fields = [7, 0, 0, 0, 0, 0, 0, 0, 9];
+        let expected: [&[u8]; 5] = [&[5], &[0; 11], &[0x72], &[0; 18], &fields];
+        assert_eq!(*checked.bytes(), *expected.concat());
+        assert_eq!(checked.parts(), Some(parts));
+
+        parts.format = Format::of(Some(9));
+        let expected: [&[u8]; 4] = [&[4], &[0; 11], &[0x02], &[0; 18]];
+        assert_eq!(*Command::new(parts).bytes(), *expected.concat());
     }
 
     #[test]
@@ -559,10 +727,14 @@ mod tests {
                     sequence,
                 },
                 oldest: 0,
-                request: Some(Request::new(b"", Duration::MAX, u64::MAX)),
+                request: Some(Request {
+                    fingerprint: Some(u64::MAX),
+                    ..Request::new(b"", Duration::MAX, u64::MAX)
+                }),
             },
             release: u64::MAX,
-            is_paced: true,
+            format: Format::Checked,
+            author: Some(u64::MAX),
             stamp: Stamp {
                 time: Time::Paced(Reading {
                     time,
@@ -573,6 +745,7 @@ mod tests {
                 }),
                 cluster,
                 ids_max: Some(u64::MAX),
+                is_serving: true,
             },
             value: &[],
         };
@@ -595,6 +768,12 @@ mod tests {
         assert!(is_refused(EXTENDED, &[3, 5, 5, 0x80 | HAS_RELEASE, 7, 7]));
         assert!(!is_refused(PACED, &[3, 5, 5, 0]));
         assert!(is_refused(PACED, &[3, 5, 5, HAS_TIME, 7]));
-        assert!(is_refused(PACED + 1, &[3, 5, 5, 0]));
+        assert!(is_refused(PACED, &[3, 5, 5, IS_SERVING]));
+        assert!(!is_refused(CHECKED, &[3, 5, 5, IS_SERVING]));
+        assert!(is_refused(
+            CHECKED,
+            &[3, 5, 5, HAS_FINGERPRINT, 0, 0, 0, 0, 0, 0, 0, 0]
+        ));
+        assert!(is_refused(CHECKED + 1, &[3, 5, 5, 0]));
     }
 }

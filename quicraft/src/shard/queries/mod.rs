@@ -5,6 +5,7 @@ mod subscriber;
 mod subscriptions;
 pub(super) mod wire;
 
+pub(super) use self::responder::FireTimers;
 pub(crate) use self::responder::Responder;
 pub(super) use self::subscriber::Subscriber;
 pub(super) use self::subscriptions::Subscriptions;

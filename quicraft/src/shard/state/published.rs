@@ -1,11 +1,13 @@
 //! The values of a shard's state that other tasks read without locking that state.
 
+use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::super::entry::Format;
 use super::super::requests::Usage;
 use super::super::tables::{Header, Tables};
 
@@ -16,6 +18,8 @@ pub(crate) struct Published {
     pub(in crate::shard) applied_bytes: watch::Sender<u64>,
     /// The time of the next timer. A change is signalled only if it makes that time earlier.
     pub(in crate::shard) due: watch::Sender<Option<u64>>,
+    /// Whether the shard has request IDs that expire only while it is known to serve.
+    pub(in crate::shard) has_request_ids: watch::Sender<bool>,
     /// The index of the latest entry that has switched the release since the state was loaded.
     pub(in crate::shard) upgraded_at: watch::Sender<u64>,
     /// A copy of the header's release, which every read needs.
@@ -42,6 +46,12 @@ impl Default for Latest {
     }
 }
 
+impl Latest {
+    fn has_request_ids(&self) -> bool {
+        self.header.format() == Format::Checked && !self.requests.is_empty()
+    }
+}
+
 impl Published {
     pub(in crate::shard) fn latest(&self) -> Latest {
         *self.latest.lock().unwrap_or_else(PoisonError::into_inner)
@@ -53,7 +63,13 @@ impl Published {
             requests: tables.request_usage(),
             at: Instant::now(),
         };
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = latest;
+        let mut stored = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = mem::replace(&mut *stored, latest);
+        drop(stored);
+
+        if previous.has_request_ids() != latest.has_request_ids() {
+            self.has_request_ids.send_replace(latest.has_request_ids());
+        }
         self.release.store(latest.header.release, Ordering::Release);
     }
 }

@@ -61,7 +61,8 @@ fn command(sequence: u64, oldest: u64, release: u64, value: &[u8]) -> Command {
             request: None,
         },
         release,
-        is_paced: false,
+        format: Format::Basic,
+        author: None,
         stamp: Stamp::default(),
         value,
     })
@@ -128,9 +129,9 @@ fn each_release_is_migrated_once_before_the_first_entry_that_names_it() {
     assert_eq!(add_in(&mut before, 2, 1, 1), Some(210));
     let mut after = empty(3);
     after.restore(&mut &snapshot(&before)[..]).unwrap();
-    after.apply(2, Command::marker(2, false)).unwrap();
+    after.apply(2, Command::marker(2, Format::Basic)).unwrap();
     assert_eq!(add_in(&mut after, 1, 2, 1), Some(220));
-    after.apply(3, Command::marker(3, false)).unwrap();
+    after.apply(3, Command::marker(3, Format::Basic)).unwrap();
     assert_eq!(after.get::<Sum>().unwrap().0, 320);
 }
 
@@ -139,11 +140,11 @@ fn older_release_refuses_the_marker_and_the_snapshots_after_it() {
     let (mut old, mut new) = (empty(1), empty(2));
     assert!(!snapshot(&new).starts_with(&[0xff; 8]));
     old.restore(&mut &snapshot(&new)[..]).unwrap();
-    new.apply(1, Command::marker(2, false)).unwrap();
+    new.apply(1, Command::marker(2, Format::Basic)).unwrap();
     let snapshot = snapshot(&new);
     let header = b"\xff\xff\xff\xff\xff\xff\xff\xff\x0a\0\0\0\0\0\0\0\x81\xa7release\x02";
     assert!(snapshot.starts_with(header));
-    let applied = old.apply(1, Command::marker(2, false)).map(drop);
+    let applied = old.apply(1, Command::marker(2, Format::Basic)).map(drop);
     for result in [applied, old.restore(&mut &snapshot[..])] {
         let error = result.unwrap_err().to_string();
         assert!(error.contains("start it with release 2"), "{error}");
@@ -185,12 +186,13 @@ fn with_alarms(timers: &Vec<u64>) -> ShardState {
 
 /// Applies a marker with the given stamp, and returns the times at which timers have fired so far.
 fn tick(state: &mut ShardState, time: u64, cluster: u64) -> Vec<u64> {
-    let (marker, ids_max) = (Command::marker(0, false), None);
+    let (marker, ids_max) = (Command::marker(0, Format::Basic), None);
     let time = time.try_into().map_or(Time::None, Time::Plain);
     let stamp = Stamp {
         time,
         cluster,
         ids_max,
+        is_serving: false,
     };
     let parts = marker.parts().unwrap();
     state
@@ -254,13 +256,22 @@ fn paced(command: &Command, time: u64, ids_max: Option<u64>) -> Command {
         time,
         cluster,
         ids_max,
+        is_serving: false,
     };
-    Command::new(Parts { stamp, ..parts })
+    let format = Format::Paced;
+    Command::new(Parts {
+        format,
+        stamp,
+        ..parts
+    })
 }
 
 #[test]
 fn backlog_of_timers_waits_for_the_clock_instead_of_moving_the_time() {
-    let (mut state, marker) = (with_alarms(&vec![5; 30_000]), Command::marker(0, true));
+    let (mut state, marker) = (
+        with_alarms(&vec![5; 30_000]),
+        Command::marker(0, Format::Paced),
+    );
     for _ in 0..30 {
         state.apply(2, paced(&marker, 10, None)).unwrap();
     }
@@ -340,7 +351,7 @@ impl<const N: usize> crate::StateMachine for Padded<N> {
 fn accepted_requests<const N: usize>(ids_max: Option<u64>) -> u64 {
     let (mut state, value) = (empty_of::<Padded<N>>(0), encode_response(&()).unwrap());
     state
-        .apply(1, paced(&Command::marker(0, true), 1, None))
+        .apply(1, paced(&Command::marker(0, Format::Paced), 1, None))
         .unwrap();
     for number in 2..12_u64 {
         let plain = command(number, number, 0, &value);
@@ -361,4 +372,160 @@ fn size_of_a_response_does_not_decide_which_requests_are_refused() {
         assert_eq!(accepted_requests::<0>(ids_max), accepted);
         assert_eq!(accepted_requests::<300>(ids_max), accepted);
     }
+}
+
+/// An entry in format 4, from a leader that serves. Its ID is remembered for a second.
+#[derive(Clone, Copy)]
+struct Checked<'a> {
+    time: u64,
+    sequence: u64,
+    value: &'a [u8],
+    /// The fingerprint, if the command has a request ID. All such commands have the same ID.
+    fingerprint: Option<u64>,
+    author: u64,
+    is_serving: bool,
+    format: Format,
+}
+
+impl<'a> Checked<'a> {
+    const fn new(time: u64, value: &'a [u8]) -> Self {
+        Self {
+            time,
+            sequence: time,
+            value,
+            fingerprint: None,
+            author: 0,
+            is_serving: true,
+            format: Format::Checked,
+        }
+    }
+
+    const fn once(time: u64, value: &'a [u8], fingerprint: u64) -> Self {
+        Self {
+            fingerprint: Some(fingerprint),
+            ..Self::new(time, value)
+        }
+    }
+
+    fn apply_to(self, state: &mut ShardState) -> io::Result<Response> {
+        let stamped = paced(&command(self.sequence, 1, 0, self.value), self.time, None);
+        let mut parts = stamped.parts().unwrap();
+        parts.format = self.format;
+        parts.author = Some(self.author);
+        parts.stamp.is_serving = self.is_serving;
+        parts.stamp.ids_max = Some(u64::MAX);
+        parts.origin.request = self.fingerprint.map(|fingerprint| Request {
+            fingerprint: Some(fingerprint),
+            ..Request::new(b"id", Duration::from_secs(1), u64::MAX)
+        });
+        state.apply(self.time, Command::new(parts))
+    }
+}
+
+fn reloaded(state: &ShardState) -> ShardState {
+    let mut copy = empty(0);
+    copy.restore(&mut &snapshot(state)[..]).unwrap();
+    copy
+}
+
+#[test]
+fn reused_id_is_refused_with_the_first_response_unless_that_is_from_format_3() {
+    let value = encode_response(&10_u64).unwrap();
+    for format in [Format::Paced, Format::Checked] {
+        let mut state = empty(0);
+        let mut first = Checked::once(1, &value, 7);
+        first.format = format;
+        first.apply_to(&mut state).unwrap();
+
+        let mut state = reloaded(&state);
+        let same = Checked::once(2, &value, 7).apply_to(&mut state).unwrap();
+        let other = Checked::once(3, &value, 8).apply_to(&mut state).unwrap();
+        assert!(matches!(same, Response::Value(_)));
+        assert_eq!(
+            matches!(other, Response::Reused(_)),
+            format == Format::Checked
+        );
+        assert_eq!(other.value().map(|bytes| &bytes[..]), Some(&value[..]));
+        assert_eq!(state.get::<Sum>().unwrap().0, 10);
+    }
+}
+
+#[test]
+fn retention_counts_only_the_time_in_which_the_shard_serves() {
+    const HOUR: u64 = 3_600_000_000;
+    let value = encode_response(&10_u64).unwrap();
+    let mut state = empty(0);
+    let mut sum_after = |time, is_serving| {
+        let mut entry = Checked::once(time, &value, 7);
+        entry.is_serving = is_serving;
+        entry.apply_to(&mut state).unwrap();
+        state = reloaded(&state);
+        state.get::<Sum>().unwrap().0
+    };
+    assert_eq!(sum_after(1, true), 10);
+    assert_eq!(sum_after(400_001, true), 10);
+    assert_eq!(sum_after(HOUR, false), 10);
+    assert_eq!(sum_after(HOUR + 599_999, true), 10);
+    assert_eq!(sum_after(HOUR + 600_000, true), 20);
+}
+
+#[test]
+fn command_overtakes_a_backlog_of_timers_only_in_a_replay_of_format_3() {
+    let value = encode_response(&Vec::<u64>::new()).unwrap();
+    for format in [Format::Paced, Format::Checked] {
+        let mut state = with_alarms(&vec![5; 3 * TIMERS_PER_ENTRY]);
+        let mut is_refused = |time, sequence| {
+            let mut entry = Checked::once(time, &value, 7);
+            entry.format = format;
+            entry.sequence = sequence;
+            matches!(entry.apply_to(&mut state).unwrap(), Response::Overdue)
+        };
+        let is_checked = format == Format::Checked;
+        assert_eq!(is_refused(10, 2), is_checked);
+        assert_eq!(is_refused(20, 3), is_checked);
+        assert!(!is_refused(30, 4), "this entry fires the last timer");
+        assert_eq!(is_refused(40, 2), is_checked, "this is a late copy");
+    }
+}
+
+#[test]
+fn ignored_data_stops_a_shard_unless_its_field_was_removed_on_purpose() {
+    #[derive(Serialize, Deserialize)]
+    struct Note {
+        owner: Option<u64>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Anonymous {}
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Notes<const MAY_IGNORE: bool>;
+
+    impl<const MAY_IGNORE: bool> crate::StateMachine for Notes<MAY_IGNORE> {
+        type Command = Anonymous;
+        type Response = ();
+
+        fn apply(&mut self, _: Anonymous) {}
+
+        fn may_ignore(field: &str) -> bool {
+            MAY_IGNORE && field == "owner"
+        }
+    }
+
+    let apply = |mut state: ShardState, owner, author, format| {
+        let value = encode_response(&Note { owner }).unwrap();
+        let mut entry = Checked::new(1, &value);
+        entry.author = author;
+        entry.format = format;
+        entry.apply_to(&mut state)
+    };
+    let strict = || empty_of::<Notes<false>>(2);
+    for author in [2, 3] {
+        let error = apply(strict(), Some(7), author, Format::Checked).unwrap_err();
+        assert!(error.to_string().contains("may_ignore"), "{error}");
+        apply(strict(), None, author, Format::Checked).unwrap();
+        apply(strict(), Some(7), author, Format::Paced).unwrap();
+    }
+    apply(strict(), Some(7), 1, Format::Checked).unwrap();
+    apply(empty_of::<Notes<true>>(2), Some(7), 2, Format::Checked).unwrap();
 }
