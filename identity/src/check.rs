@@ -18,7 +18,7 @@ use crate::crypto::provider;
 use crate::der::{Period, parse_der};
 use crate::refusal::{Usage, excerpt, malformed};
 use crate::trust::{Trust, TrustLimits};
-use crate::{CertificateRefusal, NodeIdentity, PeerCertificate};
+use crate::{CertificateRefusal, NodeIdentity};
 
 /// The maximum number of certificates that a peer may present.
 ///
@@ -305,8 +305,14 @@ impl Issuers {
 }
 
 /// Returns the CAs of the path that stays valid longest. A certificate has several paths if a CA
-/// was renewed or cross-signed, and a peer accepts any of them.
-pub(crate) fn issuers_of(certificate: &PeerCertificate, trust: &Trust, now: UnixTime) -> Issuers {
+/// was renewed or cross-signed, and a peer accepts any of them. `not_after` is the expiry of the first
+/// certificate of `chain`.
+pub(crate) fn issuers_of(
+    chain: &[CertificateDer<'_>],
+    not_after: UnixTime,
+    trust: &Trust,
+    now: UnixTime,
+) -> Issuers {
     let best = Cell::new(Issuers::default());
     let consider = |path: &VerifiedPath<'_>| {
         trust.check_dates_of(path.anchor(), now)?;
@@ -317,7 +323,7 @@ pub(crate) fn issuers_of(certificate: &PeerCertificate, trust: &Trust, now: Unix
             limiting: path
                 .intermediate_certificates()
                 .filter_map(|intermediate| Some(Period::of(&parse_der(&intermediate.der()).ok()?)))
-                .filter(|period| period.not_after <= certificate.period().not_after)
+                .filter(|period| period.not_after <= not_after)
                 .min_by_key(|period| period.not_after),
             trusted: trust.period_of(path.anchor()),
         };
@@ -327,7 +333,7 @@ pub(crate) fn issuers_of(certificate: &PeerCertificate, trust: &Trust, now: Unix
         // Reject the path, so that the search continues.
         Err(Error::UnknownIssuer)
     };
-    if let Some((own, intermediates)) = certificate.chain().split_first()
+    if let Some((own, intermediates)) = chain.split_first()
         && let Ok(own) = EndEntityCert::try_from(own)
     {
         let _always_rejected = search_paths(&own, intermediates, trust, now, &consider);

@@ -220,8 +220,9 @@ impl Credentials {
         let trust = Trust::from_pem(cluster, pem.ca, pem.crl, settings.limits)
             .map_err(|problem| untrusted(files, problem))?;
         let now = settings.clock.now();
+        let not_after = certificate.period().not_after;
         let credentials = Self {
-            issuers: issuers_of(&certificate, &trust, now),
+            issuers: issuers_of(certificate.chain(), not_after, &trust, now),
             certificate,
             key: Arc::new(key),
             trust: Arc::new(trust),

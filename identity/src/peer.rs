@@ -107,7 +107,7 @@ impl PeerCertificate {
     pub fn verified_until(&self, trust: &Trust, now: UnixTime) -> u64 {
         // Verify signatures only if an intermediate can make a difference.
         if self.valid_until < self.not_after
-            && let Some(intermediate) = issuers_of(self, trust, now).limiting
+            && let Some(intermediate) = issuers_of(&self.chain, self.not_after, trust, now).limiting
         {
             return intermediate.not_after.as_secs();
         }
