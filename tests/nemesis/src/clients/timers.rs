@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use quicraft::ErrorKind;
 use quicraft_manager::GroupName;
 use quicraft_tests::cluster::ServingNodes;
 use quicraft_tests::lock;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::while_up;
 use crate::cluster::{App, Cluster};
-use crate::ledger::{Action, AnyShard, Ledger, Query};
+use crate::ledger::{Action, AnyShard, Command, Ledger, Outcome, Query, Response};
 
 /// The longest pause between two timers of a group, and the pause before a retry.
 const REST: Duration = Duration::from_millis(600);
@@ -50,6 +51,8 @@ struct Client {
     /// The highest index that a surviving node had acknowledged before a repair, which may have lost it.
     lost_index: u64,
     has_backlogs: bool,
+    /// Whether the shard has compared the commands of request IDs from the start.
+    compares_commands: bool,
     /// The timers that have been acknowledged, and whether a waiter has seen each of them fire.
     timers: Arc<Mutex<BTreeMap<u64, bool>>>,
     /// When the latest timer was acknowledged.
@@ -72,6 +75,7 @@ impl TimerClients {
                 lost_index: acknowledged.filter(|_| disasters > 0).unwrap_or(0),
                 // In format 2, a backlog moves the time forward.
                 has_backlogs: !cluster.plan().features.has_old_format(),
+                compares_commands: cluster.plan().features.first_protocol.is_none(),
                 timers: Arc::default(),
                 last_set: Arc::new(Mutex::new(Instant::now())),
             };
@@ -137,21 +141,66 @@ impl Client {
     }
 
     /// Adds many timers that are due, and the commands that make them fire as fast as possible.
+    /// Meanwhile checks that a query on any node waits for those timers.
     async fn add_backlog(self, mut rng: SmallRng) {
+        let reader = self.serving.any(&mut rng);
+        let (client, reader) = (&self, &reader);
         let add = |shard: AnyShard| async move {
-            let timers = std::iter::once(BACKLOG.0).chain([0; BACKLOG.1]);
-            join_all(timers.map(|it| shard.propose(Action::Backlog(it)))).await;
+            let add_and_query = async {
+                if let Ok(Outcome::Backlog(total)) = shard.propose(Action::Backlog(BACKLOG.0)).await
+                    && let Some(access) = reader
+                    && let Some(shard) = access.app.shard(&client.group)
+                    && let Some(Ok(fired)) = while_up(access, shard.fired_in_backlogs()).await
+                    && fired < total
+                {
+                    client.violate(format!("a query has seen {} overdue timers", total - fired));
+                }
+            };
+            let others = (0..BACKLOG.1).map(|_| shard.propose(Action::Backlog(0)));
+            join(add_and_query, join_all(others)).await;
             Ok(())
         };
         self.persist(&mut rng, add).await;
     }
 
-    /// Sets a timer twice under the same request ID, reads it back, and waits until it has fired.
-    /// Each step uses any node.
+    /// Proposes another command under the ID `number`, whose command has had the outcome `first`.
+    async fn reuse_id(&self, number: u64, first: &Outcome, rng: &mut SmallRng) {
+        let reuse = |shard: AnyShard| async move {
+            let command = Command::new(Action::Reuse(number));
+            Ok(shard.propose_once(number, command).await)
+        };
+        match self.persist(rng, reuse).await {
+            // The state machine has checked that the ID had expired.
+            Ok(Outcome::Unchanged) => {}
+            Ok(outcome) if outcome == *first && !self.compares_commands => {}
+            Ok(outcome) => self.violate(format!(
+                "another command with the ID {number} was acknowledged with {outcome:?}"
+            )),
+            Err(error) if error.kind() == ErrorKind::RequestIdReused => {
+                let response = error.first_response::<Response>();
+                let outcome = response.map(|response| response.outcome);
+                if outcome.as_ref() != Some(first) {
+                    self.violate(format!(
+                        "request {number} got {first:?}, but its reuse got {outcome:?}"
+                    ));
+                }
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Sets a timer twice under the same request ID, reads it back, sometimes reuses the ID, and waits
+    /// until the timer has fired. Each step uses any node.
     async fn follow(self, number: u64, delay: Duration, mut rng: SmallRng) {
+        let (client, command) = (&self, &Command::new(Action::Set(number, delay)));
         let set = |shard: AnyShard| async move {
-            let outcome = shard.propose_once(number, Action::Set(number, delay));
-            Ok((outcome.await?, shard.acknowledged_index()))
+            let outcome = shard.propose_once(number, command.clone()).await;
+            if let Err(error) = &outcome
+                && error.kind() == ErrorKind::RequestIdReused
+            {
+                client.violate(format!("a retry of request {number} was refused"));
+            }
+            Ok((outcome?, shard.acknowledged_index()))
         };
         let (first, index) = self.persist(&mut rng, set).await;
         lock(&self.timers).insert(number, false);
@@ -174,6 +223,9 @@ impl Client {
             self.violate(format!(
                 "request {number} got {first:?}, and then {second:?}"
             ));
+        }
+        if number % 3 == 0 {
+            self.reuse_id(number, &first, &mut rng).await;
         }
         let has_fired = move |it: &Ledger| it.timers.get(&number).is_some_and(|it| it.fired > 0);
         let wait = |shard: AnyShard| async move {

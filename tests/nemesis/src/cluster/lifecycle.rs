@@ -89,9 +89,8 @@ impl Cluster {
     pub fn new(plan: Plan) -> Self {
         let mut base = cluster::Cluster::new(plan.seed, plan.conditions.clone());
         base.uses_names = plan.has_names;
-        let (wall, problems, features) = (WallClocks::new(), Arc::default(), plan.features);
-        let (retention, is_old) = (features.request_limits().0, features.has_old_format());
-        Oracle::install(wall.clone(), retention, is_old, Arc::clone(&problems));
+        let (wall, problems) = (WallClocks::new(), Arc::default());
+        Oracle::install(wall.clone(), plan.features, Arc::clone(&problems));
         Self {
             base,
             rng: SmallRng::seed_from_u64(plan.seed ^ 0x0068_6f75_7365),

@@ -22,7 +22,7 @@ const SWITCH_TIMER: (u64, Duration) = (0, Duration::from_secs(1));
 const BACKLOG_ECHO: Duration = Duration::from_secs(1);
 
 /// A command, with the true time at which its client sent it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Command {
     sent: SystemTime,
     action: Action,
@@ -43,6 +43,8 @@ pub enum Action {
     Change(KvCommand<Order>),
     /// Sets the timer with this number to fire after a delay. It is proposed under a request ID.
     Set(u64, Duration),
+    /// Changes nothing. It is proposed under the request ID of the timer with this number.
+    Reuse(u64),
     /// Adds this many timers that are due immediately.
     Backlog(u32),
     /// Changes nothing, but uses up bandwidth.
@@ -56,6 +58,8 @@ pub enum Query {
     Register(u64),
     /// Asks how often the timer with this number has fired. There is no answer before it has.
     Fired(u64),
+    /// Asks how many timers of all backlogs have fired.
+    Backlogs,
 }
 
 /// The result of an [`Action`].
@@ -65,8 +69,10 @@ pub enum Outcome {
     Changed(KvResponse),
     /// The time at which the timer is due.
     Set(SystemTime),
-    /// The backlog or the ballast has been added.
-    Added,
+    /// The number of timers in all backlogs so far.
+    Backlog(u64),
+    /// The command has changed nothing.
+    Unchanged,
 }
 
 /// The response to a [`Command`].
@@ -110,6 +116,8 @@ pub struct Ledger {
     pending: BTreeSet<(SystemTime, u64)>,
     /// The number of timers in the backlog, and the time at which one of them last fired.
     backlog: (u32, Option<SystemTime>),
+    /// The number of timers in all backlogs so far.
+    backlog_total: u64,
     /// The log index of the switch to release 2.
     pub switched_at: Option<u64>,
     /// A hash of the state at that switch, and of the log index of every command since.
@@ -157,6 +165,7 @@ impl Ledger {
         match query {
             Query::Register(register) => self.content.value(register),
             Query::Fired(timer) => Some(self.timers.get(&timer)?.fired.into()).filter(|&it| it > 0),
+            Query::Backlogs => Some(self.backlog_total - u64::from(self.backlog.0)),
         }
     }
 
@@ -189,10 +198,10 @@ impl Ledger {
     ) -> Response {
         let (oracle, time) = (Oracle::get(), context.time());
         self.history.record(context, Some(command.sent));
-        let is_overdue = self.pending.first().is_some_and(|&(due, _)| due <= time);
+        let is_overdue = self.next_timer().is_some_and(|due| due <= time);
         let has_backlog = self.backlog.0 > 0 || self.backlog.1 > Some(time - BACKLOG_ECHO);
         oracle.check(
-            !is_overdue || has_backlog,
+            !is_overdue || (has_backlog && oracle.has_old_protocol),
             "a command has overtaken a timer",
             context,
         );
@@ -202,25 +211,38 @@ impl Ledger {
         let outcome = match command.action {
             Action::Change(it) => Outcome::Changed(self.content.change(&it, self.audit)),
             Action::Set(number, delay) => Outcome::Set(self.set_timer(number, delay, context)),
+            Action::Reuse(number) => {
+                self.check_id_expired(number, context);
+                Outcome::Unchanged
+            }
             Action::Backlog(timers) => {
                 self.backlog.0 += timers;
-                Outcome::Added
+                self.backlog_total += u64::from(timers);
+                Outcome::Backlog(self.backlog_total)
             }
-            Action::Ballast(_) => Outcome::Added,
+            Action::Ballast(_) => Outcome::Unchanged,
         };
         let is_larger = version == Version::Two && !oracle.has_old_format;
         let served_by = is_larger.then(|| "a node that runs release 2".to_owned());
         Response { outcome, served_by }
     }
 
+    /// Checks that the request ID of the timer `number` is unused, or may have been forgotten.
+    fn check_id_expired(&self, number: u64, context: &Context) {
+        let oracle = Oracle::get();
+        if let Some(timer) = self.timers.get(&number) {
+            let has_expired = context.time() >= timer.set + oracle.retention;
+            oracle.check(has_expired, "a request ID was applied twice", context);
+        }
+    }
+
     /// Sets a timer unless it exists, and returns when it is due.
     fn set_timer(&mut self, number: u64, delay: Duration, context: &Context) -> SystemTime {
-        let (oracle, set) = (Oracle::get(), context.time());
+        self.check_id_expired(number, context);
         if let Some(timer) = self.timers.get(&number) {
-            let has_expired = set >= timer.set + oracle.retention;
-            oracle.check(has_expired, "a request ID was applied twice", context);
             return timer.due;
         }
+        let set = context.time();
         let (due, fired) = (set + delay, 0);
         self.timers.insert(number, Timer { set, due, fired });
         self.pending.insert((due, number));

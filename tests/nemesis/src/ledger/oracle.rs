@@ -12,7 +12,7 @@ use quicraft_manager::GroupName;
 use quicraft_tests::lock;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::WallClocks;
+use crate::cluster::{Features, WallClocks};
 
 /// The limit on how far simultaneous events may move a shard's time: 10 ms for timers, and a
 /// microsecond for each command.
@@ -45,6 +45,8 @@ pub struct Oracle {
     pub(super) retention: Duration,
     /// Whether the cluster starts with entries in format 2, which keep fewer promises.
     pub(super) has_old_format: bool,
+    /// Whether the cluster starts before format 4, so that commands may overtake a backlog of timers.
+    pub(super) has_old_protocol: bool,
     problems: Arc<Mutex<Vec<String>>>,
     /// Each event, as the first replica has applied it. There are several only where a
     /// history was allowed to fork.
@@ -56,16 +58,12 @@ pub struct Oracle {
 
 impl Oracle {
     /// Makes the states on this thread report their violations to `problems`.
-    pub fn install(
-        clocks: WallClocks,
-        retention: Duration,
-        has_old_format: bool,
-        problems: Arc<Mutex<Vec<String>>>,
-    ) {
+    pub fn install(clocks: WallClocks, features: Features, problems: Arc<Mutex<Vec<String>>>) {
         ORACLE.set(Some(Rc::new(Self {
             clocks,
-            retention,
-            has_old_format,
+            retention: features.request_limits().0,
+            has_old_format: features.has_old_format(),
+            has_old_protocol: features.first_protocol.is_some(),
             problems,
             seeds: RefCell::default(),
             allows_forks: Cell::new(false),

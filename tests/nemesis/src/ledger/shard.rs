@@ -48,8 +48,8 @@ impl AnyShard {
         Ok(on_any!(self, it => it.propose(Command::new(action)).await)?.outcome)
     }
 
-    pub(crate) async fn propose_once(&self, id: u64, action: Action) -> Result<Outcome, Error> {
-        let (id, command) = (id.to_le_bytes(), Command::new(action));
+    pub(crate) async fn propose_once(&self, id: u64, command: Command) -> Result<Outcome, Error> {
+        let id = id.to_le_bytes();
         Ok(on_any!(self, it => it.propose_once(id, command).await)?.outcome)
     }
 
@@ -59,6 +59,11 @@ impl AnyShard {
 
     pub(crate) async fn query(&self, register: u64) -> Result<Option<u64>, Error> {
         on_any!(self, it => it.query(Query::Register(register)).await)
+    }
+
+    /// Returns how many timers of all backlogs have fired.
+    pub(crate) async fn fired_in_backlogs(&self) -> Result<u64, Error> {
+        Ok(on_any!(self, it => it.query(Query::Backlogs).await)?.unwrap_or(0))
     }
 
     pub(crate) async fn wait_for_answer(&self, query: Query) -> Result<Option<u64>, Error> {
