@@ -1,4 +1,4 @@
-//! The limits that both the requests to a shard and its replicas use.
+//! The limits that several modules of a shard use.
 
 use std::time::Duration;
 
@@ -10,3 +10,7 @@ pub(super) const HEADERS_BYTES_MAX: usize = 240;
 
 /// The size limit of an encoded query that waits. The leader keeps all of them in memory.
 pub(super) const WAITING_QUERY_BYTES_MAX: usize = 4 << 10;
+
+/// The number of snapshots that are taken concurrently when all shards need one, after a release
+/// switch and during a shutdown. The storage also limits the memory that they use.
+pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 4;

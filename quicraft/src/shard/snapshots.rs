@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::entry::Types;
 use super::host::Host;
 use super::idle_snapshots::IdleSnapshots;
+use super::limits::CONCURRENT_SNAPSHOTS_MAX;
 use super::slot::Replica;
 use super::state::{Published, ShardMachine};
 
@@ -29,10 +30,6 @@ const SHRINK_BYTES_MIN: u64 = 1 << 20;
 /// The first and the longest pause before a failed snapshot is attempted again.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// The number of snapshots that are taken concurrently when all shards need one, after a release
-/// switch and during a shutdown. The storage also limits the memory that they use.
-pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 
 /// The settings that determine how eagerly a node releases disk space.
 #[derive(Clone, Copy, Debug)]
