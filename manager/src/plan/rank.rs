@@ -70,11 +70,18 @@ impl Rank {
             doubt => doubt,
         };
 
+        // Clients must keep seeing the state that has answered them, so a replica that has missed a
+        // dispute does not take over before a comparison has examined it.
+        let mut fitness = table.fitness(node, id.get());
+        if doubt == Doubt::None && !is_source && serves_despite_dispute(state, table, group) {
+            fitness = fitness.max(Fitness::Lagging);
+        }
+
         Self {
             doubt,
             is_down: !table.is_up(node),
             is_drained: state.operations.drains(node),
-            fitness: table.fitness(node, id.get()),
+            fitness,
             fitness_to_hold: table.fitness_to_hold(node, id.get()),
             cuts: cuts(table, node, SETTLED, Duration::ZERO),
             zone: zone.unwrap_or(preferred.len()),
@@ -149,6 +156,19 @@ impl Rank {
         }
         Some(weakest)
     }
+}
+
+/// Returns whether a disputed voter serves `group`. Those of the meta group answer no clients.
+fn serves_despite_dispute(state: &MetaState, table: &Table, group: &GroupName) -> bool {
+    let Some(record) = state.groups.get(group) else {
+        return false;
+    };
+    let serves = |&voter: &u64| {
+        table.doubt(voter, record.id) == Doubt::Disputed
+            && table.is_up(voter)
+            && table.trouble(voter, record.id).is_none()
+    };
+    record.voters.iter().any(serves) && !state.is_meta_group(group)
 }
 
 /// Returns a group whose only correct replica may be on the running node `node`, so that removing
@@ -315,6 +335,21 @@ mod tests {
         assert_eq!(damaged.outranks([damaged]), None);
         assert_eq!(down.outranks([damaged]), None);
         assert_eq!(sound.outranks([down]), None);
+    }
+
+    #[test]
+    fn disputed_leader_is_not_replaced_by_a_replica_that_has_not_been_compared() {
+        let state = crate::plan::voters::factor_tests::cluster(3, 3, 1).state();
+        let (name, record) = state.groups.last_key_value().unwrap();
+        let best = |table: Table| {
+            let rank = |node| Rank::of(&state, &table, name, GroupId::new(record.id), node);
+            (1..=3).min_by_key(|&node| rank(node).as_leader())
+        };
+        let disputed = |table: Table| table.doubting(&[1, 2], record.id, Doubt::Disputed);
+        assert_eq!(best(disputed(Table::default())), Some(1));
+        assert_eq!(best(disputed(Table::down(&[1, 2]))), Some(3));
+        let damaged = Table::default().doubting(&[1, 2], record.id, Doubt::Damaged);
+        assert_eq!(best(damaged), Some(3));
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl Service for ControlService {
                     encoded(&runtime.replicas.holding(&name, id, deadline).await)
                 }
                 method::CONDITION => {
-                    let condition = cluster.peers().own_condition();
+                    let condition = cluster.peers().own_condition().for_version(context.version);
                     let report = manager.monitor().peer_report();
                     if context.version < DOUBTS_SINCE {
                         return encoded(&(report, condition));

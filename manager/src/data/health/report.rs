@@ -180,7 +180,7 @@ pub enum Reason {
         groups: Vec<GroupName>,
         /// The nodes that differ in one of those groups.
         detail: String,
-        /// Whether one of this node's replicas differs from a majority, and so refuses requests.
+        /// Whether one of this node's replicas is outvoted or suspended, and so refuses requests.
         is_outvoted: bool,
     },
     /// Most of this node's configured members belong to another cluster, so this node's data may

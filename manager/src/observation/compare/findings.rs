@@ -73,6 +73,9 @@ pub(crate) struct Replica {
     /// The log index of the latest comparison that has examined this replica, unless there is a known
     /// mismatch.
     pub(crate) matched: Option<u64>,
+    /// The log index of the latest comparison in which this replica has had a digest, even if no other
+    /// replica could be compared with it.
+    digested: u64,
     /// Whether the state had a digest in the latest comparison, or there has been none.
     has_digest: bool,
     digests: Digests,
@@ -82,7 +85,7 @@ impl Replica {
     /// Returns whether the replica has applied commands that no comparison has covered. That includes
     /// those that it has replayed when it was opened.
     pub(crate) fn has_new_commands(&self) -> bool {
-        self.digests.last_command() > self.matched.unwrap_or(0)
+        self.digests.last_command() > self.digested
     }
 }
 
@@ -188,13 +191,11 @@ pub(crate) fn forget_replicas(
     let Some(text) = directory.kept(FILE)? else {
         return Ok(());
     };
-    let text: String = text
-        .lines()
-        .filter_map(parse_line)
-        .filter(|(id, _)| !replaced.contains(&id.get()))
-        .filter_map(|(id, doubt)| format_line((&id, &doubt)))
-        .collect();
-    directory.keep(FILE, &text)
+    let mut state = State::parse(&text);
+    state.own.retain(|id, _| !replaced.contains(&id.get()));
+    // The node becomes the only voter, so clients can see no other replica.
+    state.suspended.clear();
+    directory.keep(FILE, &state.text())
 }
 
 impl Findings {
@@ -204,11 +205,7 @@ impl Findings {
         Self {
             transport,
             meta: OnceLock::new(),
-            state: Mutex::new(State {
-                own: text.lines().filter_map(parse_line).collect(),
-                suspended: text.lines().filter_map(parse_suspended).collect(),
-                ..State::default()
-            }),
+            state: Mutex::new(State::parse(&text)),
             written: tokio::sync::Mutex::new(text),
         }
     }
@@ -238,6 +235,7 @@ impl Findings {
             name: name.clone(),
             tried: None,
             matched: None,
+            digested: 0,
             has_digest: true,
             digests,
         };
@@ -293,6 +291,9 @@ impl Findings {
         };
         replica.tried = Some(Instant::now());
         replica.has_digest = !comparison.has_no_digest(me);
+        if comparison.digests.contains_key(&me) || comparison.has_examined(me) {
+            replica.digested = comparison.index;
+        }
         if mismatch.is_some() {
             replica.matched = None;
         } else if comparison.has_examined(me) {
@@ -455,6 +456,15 @@ impl Findings {
 }
 
 impl State {
+    /// Reads the contents of the [`FILE`].
+    fn parse(text: &str) -> Self {
+        Self {
+            own: text.lines().filter_map(parse_line).collect(),
+            suspended: text.lines().filter_map(parse_suspended).collect(),
+            ..Self::default()
+        }
+    }
+
     fn barred(&self) -> BTreeSet<u64> {
         let mut barred = self.suspended.clone();
         for (id, &doubt) in &self.own {

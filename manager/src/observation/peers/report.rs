@@ -10,6 +10,9 @@ use crate::observation::compare::Doubt;
 /// The first protocol version in which a node reports [`Condition::doubts`].
 pub(crate) const DOUBTS_SINCE: u16 = 9;
 
+/// The first protocol version in which [`Trouble::Outvoted`] may also mean that a replica is suspended.
+const SUSPENSIONS_SINCE: u16 = 10;
+
 /// The state of a node's disks, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Disk {
@@ -71,4 +74,39 @@ pub(crate) struct Condition {
     /// after the condition, since protocol version 9.
     #[serde(skip)]
     pub(crate) doubts: BTreeMap<u64, Doubt>,
+}
+
+impl Condition {
+    /// Returns the condition for a peer with the protocol version `version`. An older peer would take a
+    /// suspended replica for a wrong one and might delete it, so it learns only that it cannot serve.
+    pub(crate) fn for_version(&self, version: u16) -> Self {
+        let mut condition = self.clone();
+        if version >= SUSPENSIONS_SINCE {
+            return condition;
+        }
+        for (id, trouble) in &mut condition.troubles {
+            if *trouble == Trouble::Outvoted && self.doubts.get(id) != Some(&Doubt::Outvoted) {
+                *trouble = Trouble::Stuck;
+            }
+        }
+        condition
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Protocol rule M14.
+    #[test]
+    fn protocol_9_does_not_call_a_suspended_replica_outvoted() {
+        let condition = Condition {
+            troubles: [(1, Trouble::Outvoted), (2, Trouble::Outvoted)].into(),
+            doubts: [(1, Doubt::Outvoted), (2, Doubt::Disputed)].into(),
+            ..Condition::default()
+        };
+        assert_eq!(condition.for_version(10), condition);
+        let expected = [(1, Trouble::Outvoted), (2, Trouble::Stuck)].into();
+        assert_eq!(condition.for_version(9).troubles, expected);
+    }
 }
