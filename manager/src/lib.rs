@@ -61,7 +61,7 @@
 //!     GroupName, GroupSpec, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
 //! };
 //! use quicraft_storage::{Storage, log_store::LogStoreOptions};
-//! use quicraft_transport::{GroupId, Transport};
+//! use quicraft_transport::{GroupId, Incarnation, Transport};
 //! use tokio::time::Instant;
 //!
 //! openraft::declare_raft_types!(Types: D = String, R = (), Node = ());
@@ -81,15 +81,16 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let authority = Authority::new(ClusterName::new("orders.example")?)?;
 //! let credentials = authority.issue(NodeId::new(1)?)?.credentials(&authority)?;
+//! # let directory = tempfile::tempdir()?;
 //! let transport = Transport::builder(CredentialStore::new(credentials))
+//!     .incarnation(Incarnation::persisted(&directory.path().join("incarnation"))?)
 //!     .bind("127.0.0.1:0".parse()?)
 //!     .start()?;
 //! let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
 //!
-//! # let directory = tempfile::tempdir()?;
 //! let name = GroupName::parse("orders/0")?;
 //! let id = GroupId::new(7);
-//! let storage = Storage::open(&directory, LogStoreOptions::default())?;
+//! let storage = Storage::open(directory.path().join("raft"), LogStoreOptions::default())?;
 //! let (log, machine) = storage.group::<Types, _>(id, Orders).await?;
 //! let settings = Arc::new(raft_config::lan());
 //! let snapshots = machine.snapshots();

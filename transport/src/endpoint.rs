@@ -54,6 +54,13 @@ pub enum StartError {
     /// `start` was called outside a tokio runtime, and no runtime was set on the builder.
     #[error("there is no tokio runtime: call `start` inside one, or give one to the builder")]
     NoRuntime,
+    /// No [incarnation](TransportBuilder::incarnation) was set on the builder.
+    #[error(
+        "the transport has no incarnation, so peers could not refuse this node after it has lost its \
+         disk; call `.incarnation(Incarnation::persisted(data_directory)?)` on the builder, or pass \
+         `Incarnation::unordered()` in a test or if the node stores nothing"
+    )]
+    NoIncarnation,
 }
 
 /// Returns advice for fixing a bind error, or an empty string if there is none.
@@ -130,8 +137,9 @@ impl std::fmt::Debug for TransportBuilder {
 
 impl TransportBuilder {
     /// Sets the incarnation, which identifies this run of the node. Peers use the incarnation to
-    /// distinguish a restart from an outdated copy of the node. Defaults to
-    /// [`Incarnation::unordered`].
+    /// distinguish a restart from an outdated copy of the node. There is no default, so
+    /// [`start`](Self::start) fails without this call. A node that stores a Raft log needs
+    /// [`Incarnation::persisted`].
     pub fn incarnation(mut self, incarnation: Incarnation) -> Self {
         self.incarnation = Some(incarnation);
         self
@@ -230,7 +238,7 @@ impl TransportBuilder {
         };
         let quic = config::QuicSetup::new(&self.credentials, &self.config)
             .map_err(|error| StartError::Tls(error.to_string()))?;
-        let incarnation = self.incarnation.unwrap_or_else(Incarnation::unordered);
+        let incarnation = self.incarnation.ok_or(StartError::NoIncarnation)?;
         let endpoint_config = config::endpoint_config(&incarnation, &self.config);
         let is_custom = matches!(self.socket, SocketChoice::Abstract(..));
 

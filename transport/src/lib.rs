@@ -98,7 +98,7 @@
 //! use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 //! use quicraft_transport::link::{CallLane, Request};
 //! use quicraft_transport::service::{CallContext, Service};
-//! use quicraft_transport::{GroupId, RosterEntry, Transport};
+//! use quicraft_transport::{GroupId, Incarnation, RosterEntry, Transport};
 //!
 //! struct Greeter;
 //!
@@ -123,7 +123,9 @@
 //! let authority = Authority::new(ClusterName::new("greetings.example")?)?;
 //! let start = |id| -> Result<Transport, Box<dyn std::error::Error>> {
 //!     let credentials = authority.issue(NodeId::new(id)?)?.credentials(&authority)?;
-//!     let transport = Transport::builder(CredentialStore::new(credentials));
+//!     // These nodes store nothing.
+//!     let transport = Transport::builder(CredentialStore::new(credentials))
+//!         .incarnation(Incarnation::unordered());
 //!     Ok(transport.bind("127.0.0.1:0".parse()?).start()?)
 //! };
 //! let one = start(1)?;

@@ -28,7 +28,7 @@ use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork};
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{
-    GroupId, LinkState, NodeId, Refusal, Registration, Roster, RosterEntry, Transport,
+    GroupId, Incarnation, LinkState, NodeId, Refusal, Registration, Roster, RosterEntry, Transport,
 };
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::time::{Instant, timeout};
@@ -82,6 +82,7 @@ fn start(authority: &Authority, node: u64) -> Transport {
     let issued = authority.issue(id(node)).unwrap();
     let credentials = issued.credentials(authority).unwrap();
     Transport::builder(CredentialStore::new(credentials))
+        .incarnation(Incarnation::unordered())
         .bind("127.0.0.1:0".parse().unwrap())
         .roster(Roster::closed())
         .start()

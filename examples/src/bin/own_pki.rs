@@ -30,7 +30,9 @@ use quicraft_identity::{
 use quicraft_storage::log_store::LogStoreOptions;
 use quicraft_storage::{Checkpoint, State, Storage};
 use quicraft_transport::openraft_010::{RaftFactory, RaftTiming, raft_config, serve};
-use quicraft_transport::{GroupId, PeerAddress, Roster, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{
+    GroupId, Incarnation, PeerAddress, Roster, RosterEntry, Transport, TransportConfig,
+};
 
 const GROUP: GroupId = GroupId::new(1);
 
@@ -97,6 +99,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let config = Arc::new(raft_config::lan());
     let transport = Transport::builder(CredentialStore::new(credentials))
+        .incarnation(Incarnation::unordered())
         .bind((host, address.port()).into())
         .config(TransportConfig::default().with_timing(RaftTiming::derive(&config)))
         .start()?;

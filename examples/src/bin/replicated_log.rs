@@ -17,7 +17,9 @@ use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_transport::openraft_09::openraft::storage::Adaptor;
 use quicraft_transport::openraft_09::openraft::{Config, EntryPayload, Raft, RaftLogReader as _};
 use quicraft_transport::openraft_09::{MemorySnapshots, RaftFactory, serve, timing};
-use quicraft_transport::{GroupId, Registration, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{
+    GroupId, Incarnation, Registration, RosterEntry, Transport, TransportConfig,
+};
 
 const GROUP: GroupId = GroupId::new(1);
 const LIMIT: Duration = Duration::from_secs(60);
@@ -41,6 +43,7 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
     // Issue this node's certificate in memory. A real application would load it from files.
     let credentials = authority.issue(NodeId::new(id)?)?.credentials(authority)?;
     let transport = Transport::builder(CredentialStore::new(credentials))
+        .incarnation(Incarnation::unordered())
         .bind("127.0.0.1:0".parse()?)
         .config(TransportConfig::default().with_timing(timing(&config)))
         .start()?;

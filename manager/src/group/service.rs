@@ -52,7 +52,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
         let origin = &raft.origin;
         let ids = raft.ids.clone();
         let protocol =
-            RaftService::with_ids(&origin.handle, origin.id, Raft::clone(raft), snapshots, ids)
+            RaftService::unchecked(&origin.handle, origin.id, Raft::clone(raft), snapshots, ids)
                 .guarded(Arc::clone(raft) as _)
                 .with_batched_writes();
         Self {

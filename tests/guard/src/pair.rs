@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use quicraft_certs::{Authority, ClusterName, CredentialStore};
 use quicraft_switch::{Conditions, Switch, address};
-use quicraft_transport::{LinkState, NodeId, Roster, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{
+    Incarnation, LinkState, NodeId, Roster, RosterEntry, Transport, TransportConfig,
+};
 use tokio::time::timeout;
 
 use crate::Failure;
@@ -40,6 +42,7 @@ impl Pair {
             let issued = authority.issue(NodeId::new(number.into())?)?;
             let credentials = CredentialStore::new(issued.credentials(&authority)?);
             let started = Transport::builder(credentials)
+                .incarnation(Incarnation::unordered())
                 .roster(roster.clone())
                 .config(config.clone())
                 .abstract_socket(switch.socket(address(number)), switch.runtime())

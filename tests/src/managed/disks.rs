@@ -37,7 +37,7 @@ impl Disks {
     }
 
     /// Deletes the disk of a group.
-    pub(super) fn delete(&self, group: GroupId) {
+    pub fn delete(&self, group: GroupId) {
         lock(&self.data).remove(&group);
     }
 

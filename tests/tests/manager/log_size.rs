@@ -13,7 +13,7 @@ use quicraft_manager::{
 use quicraft_storage::log_store::{LogStore, LogStoreOptions};
 use quicraft_tests::raft::{Command, Machine};
 use quicraft_transport::openraft_010::MemorySnapshots;
-use quicraft_transport::{GroupId, Transport};
+use quicraft_transport::{GroupId, Incarnation, Transport};
 use tokio::time::{Instant, sleep};
 
 const ENTRY_BYTES: u64 = 64 << 10;
@@ -37,7 +37,9 @@ async fn large_entries_are_purged_by_size_and_a_full_disk_releases_the_rest() {
     let authority = Authority::new(ClusterName::new("space.test").unwrap()).unwrap();
     let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
     let credentials = CredentialStore::new(issued.credentials(&authority).unwrap());
-    let transport = Transport::builder(credentials).bind("127.0.0.1:0".parse().unwrap());
+    let transport = Transport::builder(credentials)
+        .incarnation(Incarnation::unordered())
+        .bind("127.0.0.1:0".parse().unwrap());
     let transport = transport.start().unwrap();
     let mut config = RaftManagerConfig::default();
     config.log_bytes_max = LOG_BYTES_MAX;

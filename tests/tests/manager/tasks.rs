@@ -2,7 +2,7 @@
 
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_manager::health::Reason;
-use quicraft_transport::{Roster, Transport};
+use quicraft_transport::{Incarnation, Roster, Transport};
 
 use super::*;
 
@@ -11,6 +11,7 @@ fn transport() -> Transport {
     let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
     let store = CredentialStore::new(issued.credentials(&authority).unwrap());
     Transport::builder(store)
+        .incarnation(Incarnation::unordered())
         .bind("127.0.0.1:0".parse().unwrap())
         .roster(Roster::closed())
         .start()

@@ -317,6 +317,7 @@ async fn non_member_is_admitted_once_added_to_the_roster() {
         .insert(RosterEntry::new(node_id(1), vec![address(1).into()]))
         .unwrap();
     let joining = Transport::builder(cluster.credentials(3))
+        .incarnation(quicraft_transport::Incarnation::unordered())
         .roster(roster)
         .abstract_socket(cluster.switch.socket(address(3)), cluster.switch.runtime())
         .start()

@@ -1,6 +1,6 @@
 //! What a group stops doing when it is unregistered or shut down, and how a node returns without data.
 
-use quicraft_transport::{Lane, RestoreState};
+use quicraft_transport::{Lane, RestoreState, StartError};
 
 use crate::*;
 
@@ -129,4 +129,65 @@ async fn starts_on_an_empty_directory_do_not_make_the_real_one_outdated() {
     cluster.linked().await;
     let state = *cluster.node(2).transport.restore_state().borrow();
     assert_eq!(state, RestoreState::Undetected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transport_does_not_start_without_an_incarnation() {
+    let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
+    let error = Transport::builder(cluster.credentials(3))
+        .abstract_socket(cluster.switch.socket(address(3)), cluster.switch.runtime())
+        .start()
+        .unwrap_err();
+    assert_matches!(error, StartError::NoIncarnation);
+    assert_says(error, ".incarnation(Incarnation::persisted(");
+}
+
+/// Only nodes 1 and 3 have the last write, and node 3 then loses its log.
+#[tokio::test(start_paused = true)]
+async fn node_that_lost_its_log_elects_no_leader_that_lacks_a_write() {
+    let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
+    cluster.commit(1, "first").await;
+    within(cluster.node(2).group(1).machine.wait_for(1)).await;
+    cluster.stop(2, SECOND).await;
+    cluster.commit(1, "paid").await;
+    for id in [1, 3] {
+        cluster.stop(id, SECOND).await;
+    }
+    let log = cluster.host(3).disk.insert(1, Disk::default()).unwrap();
+
+    for id in [2, 3] {
+        cluster.restart(id).await;
+    }
+    sleep(20 * SECOND).await;
+    assert!(!cluster.node(2).group(1).raft.is_leader());
+    assert!(
+        cluster
+            .node(3)
+            .group(1)
+            .raft
+            .is_initialized()
+            .await
+            .is_err()
+    );
+
+    // The log was only not mounted.
+    cluster.stop(3, SECOND).await;
+    cluster.host(3).disk.insert(1, log);
+    cluster.restart(3).await;
+    cluster.commit(1, "last").await;
+    within(cluster.node(2).group(1).machine.wait_for(3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_that_was_deleted_on_purpose_may_start_empty() {
+    let mut cluster = SimCluster::start(SimSpec::new(2, 1, ROUND_TRIP)).await;
+    cluster.commit(1, "first").await;
+    cluster.stop(1, SECOND).await;
+    let transport = &cluster.node(2).transport;
+    transport.forget_log(GROUP).await.unwrap();
+    cluster.stop(2, SECOND).await;
+    cluster.host(2).disk.insert(1, Disk::default());
+    cluster.restart(2).await;
+    sleep(SECOND).await;
+    assert!(cluster.node(2).group(1).raft.is_initialized().await.is_ok());
 }

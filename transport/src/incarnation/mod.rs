@@ -6,6 +6,8 @@
 mod error;
 mod file;
 mod kept_files;
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
+mod known_logs;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,8 @@ pub use self::error::IncarnationError;
 use self::error::io_error;
 use self::file::{if_exists, parse, read, replace, replace_privately};
 pub(crate) use self::kept_files::KeptFiles;
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
+pub(crate) use self::known_logs::KnownLogs;
 use crate::admission::Lineage;
 use crate::chance;
 use crate::folder_lock::{FolderLock, INCARNATION};

@@ -12,6 +12,7 @@ mod command_check;
 pub(crate) mod dispatcher;
 pub(crate) mod errors;
 pub(crate) mod host_value;
+pub(crate) mod lost_log;
 pub(crate) mod node_ids;
 pub(crate) mod offload;
 pub(crate) mod openraft_version;

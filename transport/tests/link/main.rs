@@ -148,6 +148,7 @@ fn builder(authority: &Authority, node: u64) -> TransportBuilder {
         .credentials(authority)
         .unwrap();
     Transport::builder(CredentialStore::new(credentials))
+        .incarnation(quicraft_transport::Incarnation::unordered())
         .bind("127.0.0.1:0".parse().unwrap())
         .roster(Roster::closed())
 }

@@ -14,7 +14,7 @@ use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_examples::memory::{Log, Machine, State};
 use quicraft_manager::raft_config;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
-use quicraft_transport::{GroupId, RosterEntry, Transport};
+use quicraft_transport::{GroupId, Incarnation, RosterEntry, Transport};
 use serde::{Deserialize, Serialize};
 
 use super::custom_membership::Keep;
@@ -46,7 +46,9 @@ pub(super) fn transports() -> Vec<Transport> {
     let start = |id| {
         let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
         let credentials = CredentialStore::new(issued.credentials(&authority).unwrap());
-        let builder = Transport::builder(credentials).bind("127.0.0.1:0".parse().unwrap());
+        let builder = Transport::builder(credentials)
+            .incarnation(Incarnation::unordered())
+            .bind("127.0.0.1:0".parse().unwrap());
         builder.start().unwrap()
     };
     let transports: Vec<_> = (1..=3).map(start).collect();

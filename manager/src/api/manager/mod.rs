@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::storage::{RaftLogReader as _, RaftLogStorage, RaftStateMachine};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::broadcast;
@@ -310,7 +310,7 @@ impl RaftManager {
 
     async fn start<C, L, SM, S>(
         &self,
-        spec: GroupSpec<L, SM, S>,
+        mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         stamping: Option<Stamping<C::D>>,
     ) -> Result<Group<C, SM>, StartGroupError>
@@ -332,6 +332,14 @@ impl RaftManager {
             Some(cluster) => cluster.in_cluster(&spec.name, spec.id),
             None => InCluster::NO,
         };
+        // Only the cluster can restrict a replica that has lost its log until it has caught up.
+        let is_managed = in_cluster.restore.is_some();
+        if !is_managed && local.transport.had_log(spec.id) {
+            let mut reader = spec.log.get_log_reader().await;
+            if matches!(reader.read_vote().await, Ok(None)) {
+                return Err(StartGroupError::LostLog { group: spec.name });
+            }
+        }
 
         let origin = local.origin(spec.name.clone(), spec.id);
         let group = Group::start(origin, local.services(), spec, ids, in_cluster, stamping).await?;

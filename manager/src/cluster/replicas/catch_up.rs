@@ -40,7 +40,12 @@ fn left_earlier(cluster: &Cluster, inventory: &Inventory, name: &GroupName, id: 
         .groups
         .get(name)
         .filter(|group| group.id == id.get() && *name != cluster.meta_name);
-    match (inventory.has_left(id.get()), known) {
+    let left = match inventory.has_left(id.get()) {
+        // The node has lost its log if that is empty now.
+        Left::Never if cluster.transport().had_log(id) => Left::Perhaps,
+        left => left,
+    };
+    match (left, known) {
         // The group is older than the record, so only its log shows whether data was lost.
         (Left::Never | Left::Perhaps, _) if cluster.spec.takes_over(name, id.get()) => {
             Left::Perhaps

@@ -281,6 +281,16 @@ pub enum StartGroupError {
         /// The group's name.
         group: GroupName,
     },
+    /// The group's log is empty, although this node has stored entries of the group before. The node
+    /// has forgotten its votes, so it must not take part in the group.
+    #[error(
+        "group {group} cannot start, because this node has lost its log; mount the log's disk, or \
+         remove this node from the group and call TransportHandle::forget_log"
+    )]
+    LostLog {
+        /// The group's name.
+        group: GroupName,
+    },
     /// The manager is being shut down.
     #[error("group {group} cannot start: the manager is shutting down")]
     ShuttingDown {

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_tests::raft::TypeConfig;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftTiming, serve};
-use quicraft_transport::{GroupId, Registration, Roster, Transport, TransportConfig};
+use quicraft_transport::{GroupId, Incarnation, Registration, Roster, Transport, TransportConfig};
 
 use super::network::{GroupRaft, NODES, Network, raft_config};
 use crate::Failure;
@@ -36,6 +36,7 @@ pub(crate) fn start(
         let issued = authority.issue(NodeId::new(id)?)?;
         let credentials = CredentialStore::new(issued.credentials(&authority)?);
         let transport = Transport::builder(Arc::clone(&credentials))
+            .incarnation(Incarnation::unordered())
             .bind(SocketAddr::from((host(id), 0)))
             .config(config.clone())
             .roster(Roster::closed())

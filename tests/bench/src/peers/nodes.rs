@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quicraft_certs::{Authority, ClusterName, CredentialStore, IssuedNode, NodeId};
-use quicraft_transport::{LinkState, Roster, RosterEntry, Transport, TransportConfig};
+use quicraft_transport::{Incarnation, LinkState, Roster, RosterEntry, Transport, TransportConfig};
 use tokio::time::timeout;
 
 use crate::{Failure, LIMIT};
@@ -59,7 +59,9 @@ pub(crate) fn start(
     credentials: Arc<CredentialStore>,
     config: TransportConfig,
 ) -> Result<Transport, Failure> {
-    let builder = Transport::builder(credentials).config(config);
+    let builder = Transport::builder(credentials)
+        .incarnation(Incarnation::unordered())
+        .config(config);
     Ok(builder
         .bind("127.0.0.1:0".parse()?)
         .roster(Roster::closed())

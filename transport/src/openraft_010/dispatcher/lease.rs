@@ -8,6 +8,7 @@
 //! leader in the stored vote. openraft then neither votes for other nodes nor campaigns for one
 //! lease period. Leadership transfers still succeed, and the node still follows a newer leader.
 
+use futures_util::future::BoxFuture;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
@@ -27,11 +28,16 @@ pub(super) struct GrantedLease(watch::Receiver<()>);
 
 impl GrantedLease {
     /// Spawns a task that restores the lease that this node granted to its leader before a restart.
-    /// The task does so as soon as `raft` is running.
+    /// The task does so as soon as `raft` is running, and `check` has finished. No vote is granted
+    /// before then.
     ///
     /// Returns a handle for waiting on the task. The task is cancelled when the last clone of the
     /// handle is dropped.
-    pub(super) fn renew<C, SM>(raft: &Raft<C, SM>, spawn: &Spawn) -> Self
+    pub(super) fn renew<C, SM>(
+        raft: &Raft<C, SM>,
+        check: Option<BoxFuture<'static, ()>>,
+        spawn: &Spawn,
+    ) -> Self
     where
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
@@ -41,6 +47,9 @@ impl GrantedLease {
         spawn(Box::pin(async move {
             // The snapshot check shares this task because it also has to wait until `raft` runs.
             let startup = async {
+                if let Some(check) = check {
+                    check.await;
+                }
                 renew(&raft).await;
                 super::alpha::cover_purged_log(&raft).await;
             };

@@ -12,6 +12,7 @@ mod append;
 mod guard;
 mod lease;
 mod load;
+mod restart;
 mod voting;
 
 use std::fmt;
@@ -60,6 +61,10 @@ pub(super) use load::AppendLoad;
 ///
 /// Once the registration is dropped, the group receives nothing more from its peers. It still sends
 /// until `raft` is shut down.
+///
+/// If the log of `raft` is empty although this node has stored entries of the group before, `raft` is
+/// shut down before it can vote, and the reason is logged at `error`. See
+/// [`TransportHandle::forget_log`].
 ///
 /// # Errors
 ///
@@ -149,23 +154,50 @@ where
         snapshots: S,
         ids: NodeIds<C::NodeId>,
     ) -> Self {
+        let check = restart::check(handle, group, &raft);
+        Self::start(handle, group, raft, snapshots, ids, check)
+    }
+
+    /// Creates a service like [`with_ids`](Self::with_ids), for a caller that has already dealt with a
+    /// lost log. This method is for Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn unchecked(
+        handle: &TransportHandle,
+        group: GroupId,
+        raft: Raft<C, SM>,
+        snapshots: S,
+        ids: NodeIds<C::NodeId>,
+    ) -> Self {
+        Self::start(handle, group, raft, snapshots, ids, None)
+    }
+
+    fn start(
+        handle: &TransportHandle,
+        group: GroupId,
+        raft: Raft<C, SM>,
+        snapshots: S,
+        ids: NodeIds<C::NodeId>,
+        check: Option<BoxFuture<'static, ()>>,
+    ) -> Self {
+        restart::record_log(handle, group, &raft);
         let dispatcher = Dispatcher::new(handle, group, raft.node_id(), snapshots, ids);
         let node = NodeState::of(handle);
         let stopped = Stopped::when_closed::<C, _>(raft.server_metrics());
         Self {
             listing: Some(node.own_logs.list::<C>(group, raft.data_metrics(), stopped)),
             load: Arc::clone(&node.load),
-            ..Self::with_parts(raft, dispatcher, &spawn_on(handle))
+            ..Self::with_parts(raft, dispatcher, check, &spawn_on(handle))
         }
     }
 
     pub(super) fn with_parts(
         raft: Raft<C, SM>,
         dispatcher: Dispatcher<C, S>,
+        check: Option<BoxFuture<'static, ()>>,
         spawn: &Spawn,
     ) -> Self {
         Self {
-            lease: GrantedLease::renew(&raft, spawn),
+            lease: GrantedLease::renew(&raft, check, spawn),
             raft,
             dispatcher: Arc::new(dispatcher),
             guard: None,

@@ -330,7 +330,9 @@ fn dialling() -> (Transport, UdpSocket) {
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
     let credentials = CredentialStore::new(issued.credentials(&authority).unwrap());
-    let transport = Transport::builder(credentials).bind("127.0.0.1:0".parse().unwrap());
+    let transport = Transport::builder(credentials)
+        .incarnation(crate::Incarnation::unordered())
+        .bind("127.0.0.1:0".parse().unwrap());
     let transport = transport.start().unwrap();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().into();

@@ -4,11 +4,6 @@
 //! `election_timeout_max` (the leader's lease) **plus** a random time between
 //! `election_timeout_min` and `election_timeout_max`. With [`lan`], a dead leader is therefore
 //! replaced after 1.8 to 2.4 s, not after 0.6 to 1.2 s.
-//!
-//! The presets set `enable_leader_restore: Some(false)`, so a restarted leader does not resume its
-//! old term. This is necessary because openraft sends entries to followers before the entries are
-//! on the leader's own disk. A leader that lost such entries in a crash would reuse their log IDs
-//! for different entries. Followers compare only log IDs, so they would keep the old entries.
 
 mod stagger;
 #[cfg(test)]
@@ -76,8 +71,8 @@ const WAN_PAYLOAD_ENTRIES: u64 = 1_024;
 /// All presets:
 ///
 /// - Enable pre-vote, so that a partitioned node does not depose the leader when it reconnects.
-/// - Set `enable_leader_restore: Some(false)`, because a restarted leader may have lost entries
-///   that its followers hold, and must not reuse their log IDs.
+/// - Set `enable_leader_restore: Some(false)`, so that a restarted leader does not depose its
+///   successor. openraft 0.10.0-alpha.37 requires this setting.
 /// - Skip heartbeats to followers that acknowledged an append within the last half interval.
 ///
 /// All other settings keep openraft's defaults, and the application may change them.

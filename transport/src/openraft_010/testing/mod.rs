@@ -126,7 +126,7 @@ where
     S: SnapshotIo<Data = Cursor<Vec<u8>>>,
 {
     let dispatcher = Dispatcher::with_parts(NodeIds::same(), GROUP, snapshots, raise, spawn());
-    RaftService::with_parts(raft, dispatcher, &spawn())
+    RaftService::with_parts(raft, dispatcher, None, &spawn())
 }
 
 /// Starts an in-memory Raft node without a membership. Until it has a membership, the node follows
