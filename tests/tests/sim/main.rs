@@ -12,6 +12,7 @@ mod calls;
 mod changing_ids;
 mod clauses;
 mod commits;
+mod copies;
 mod crashes;
 mod credentials;
 mod dialling;
