@@ -96,6 +96,7 @@ impl From<ClusterError> for Refusal {
                 return Self::new(StatusCode::CONFLICT, error);
             }
             ClusterError::Refused(_)
+            | ClusterError::ListsOnlyItself { .. }
             | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
             | ClusterError::OtherDeclaration { .. }

@@ -29,6 +29,8 @@ pub(crate) trait MetaGroup: GroupOperations {
     /// The value is already up to date when [`GroupOperations::moves`] reports a change. In
     /// contrast, [`GroupOperations::status`] uses metrics that openraft publishes slightly later.
     fn leader(&self) -> Option<u64>;
+    /// Returns the voters and learners in the latest membership of the local log.
+    fn logged_members(&self) -> BoxFuture<'_, Vec<u64>>;
 }
 
 impl<C, SM> MetaGroup for Group<C, SM>
@@ -86,5 +88,16 @@ where
 
     fn leader(&self) -> Option<u64> {
         self.inner.raft.named_leader()
+    }
+
+    fn logged_members(&self) -> BoxFuture<'_, Vec<u64>> {
+        async move {
+            // A Raft publishes its metrics before it serves its first request. If it has stopped
+            // instead, the health report has the reason.
+            drop(self.raft().with_raft_state(|_| ()).await);
+            let status = GroupOperations::status(self);
+            [status.voters, status.learners].concat()
+        }
+        .boxed()
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::controller::Controller;
 use super::evidence::keep_history;
-use super::join::{MetaStartup, join, second_cluster};
+use super::join::{MetaStartup, join};
 use super::members::formation::Formation;
 use super::members::own_address::announce_address;
 use super::members::roster::RosterSync;
@@ -202,7 +202,6 @@ impl ClusterRuntime {
         ));
 
         cluster.spawn(placement.delete_left_groups());
-        cluster.spawn(second_cluster::watch(Arc::clone(cluster)));
         cluster.spawn(follow_restores(
             Arc::clone(cluster),
             Arc::clone(&self.inventory),

@@ -22,7 +22,8 @@ pub struct ClusterSpec {
     /// This node's ID.
     pub me: u64,
     /// The cluster's initial members, including this node. A node that joins later lists itself and
-    /// some existing members that it can contact.
+    /// some existing members that it can contact. A node that lists only itself is a cluster of one,
+    /// and [cannot grow](ClusterError::ListsOnlyItself) until it lists another member.
     pub members: Vec<NodeRecord>,
     /// The cluster's initial groups, besides `meta`. The bootstrap node rejects a group that names
     /// a node outside `members`.
@@ -33,7 +34,8 @@ pub struct ClusterSpec {
     /// to `false`.
     ///
     /// By setting this, the operator asserts that no member belongs to a cluster yet, including the
-    /// members that do not respond.
+    /// members that do not respond. A node that lists only itself may then also have other nodes in
+    /// its cluster. The assertion is false once the cluster exists, so set this for one start only.
     pub force_found: bool,
     /// This node's zone. Defaults to `None`. See [`ClusterSpec::in_zone`].
     pub zone: Option<Zone>,
@@ -108,6 +110,12 @@ impl ClusterSpec {
     /// Returns the IDs of the configured members.
     pub(super) fn configured(&self) -> BTreeSet<u64> {
         self.members.iter().map(|member| member.node).collect()
+    }
+
+    /// Returns whether this node must be the only one in its cluster, because it would bootstrap
+    /// without asking any peer, and without the operator's word.
+    pub(super) fn is_alone(&self) -> bool {
+        self.members.len() == 1 && !self.force_found
     }
 
     /// Returns this node's configured record.

@@ -11,7 +11,7 @@ use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
+use openraft::{ChangeMembers, RaftTypeConfig};
 use quicraft_transport::openraft_010::compat::MembershipTypes;
 use tokio::time::{Instant, timeout_at};
 
@@ -199,7 +199,7 @@ where
         } else {
             // There is nothing to change. Confirm that this node is still the leader, because a
             // partitioned leader may see an outdated membership.
-            let point = reader.read_point(ReadPolicy::ReadIndex).await?;
+            let point = reader.confirm_leadership().await?;
             check_same_leadership::<C>(&point, &metrics.vote)?;
         }
 

@@ -10,7 +10,7 @@ use openraft::{Config, RaftTypeConfig, ReadPolicy};
 
 use super::leases::Leases;
 use super::{LocalRaft, errors};
-use crate::requests::forward::MemberError;
+use crate::requests::forward::{Access, MemberError};
 
 /// Serves the leader's part of a linearizable read.
 pub(super) struct Reader<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
-        self.raft.origin.check_cluster_as_leader()?;
+        self.raft.origin.check_cluster_as_leader(Access::Reads)?;
         if policy == ReadPolicy::LeaseRead && self.leases.is_granted(&self.raft) {
             let point = self.ask_raft(ReadPolicy::LeaseRead).await?;
             // Check again, because the lease may rest on an acknowledgement that arrived after the
@@ -38,6 +38,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
                 return Ok(point);
             }
         }
+        self.ask_raft(ReadPolicy::ReadIndex).await
+    }
+
+    /// Returns a read point for a membership change, which must work while requests are refused.
+    pub(super) async fn confirm_leadership(&self) -> Result<ReadLogId<C>, MemberError> {
         self.ask_raft(ReadPolicy::ReadIndex).await
     }
 

@@ -380,6 +380,7 @@ impl Recovery {
             former,
             finished: None,
             operation,
+            has_members: false,
         })
     }
 

@@ -18,8 +18,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if the ID or the address is in use, or if the change does not finish. See
-    /// [changing the cluster](Node#changing-the-cluster).
+    /// Returns an error if the ID or the address is in use, if this node's
+    /// [member list](crate::NodeBuilder::members) has only the node itself, or if the change does not
+    /// finish. See [changing the cluster](Node#changing-the-cluster).
     pub async fn add_node(&self, id: u64, address: impl ToString) -> Result<(), Error> {
         self.add(NodeRecord::new(id, [address.to_string()])).await
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
@@ -164,6 +165,73 @@ async fn backup_is_restored_as_a_new_cluster() {
     new.shutdown().await.unwrap();
 }
 
+/// Returns a cluster of three members, of which only node 1 is running, on a restored backup.
+async fn restored_node_alone() -> TestCluster {
+    let mut cluster = cluster(3).await;
+    let backup = cluster.directory(1).with_extension("backup");
+    increment(cluster.node(1), "a").await;
+    cluster.node(1).backup(&backup).await.unwrap();
+    for id in 1..=3 {
+        cluster.kill(id).await.unwrap();
+        fs::remove_dir_all(cluster.directory(id)).unwrap();
+    }
+    cluster.builder(1).restore(&backup).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_node_serves_once_most_members_have_joined() {
+    let mut cluster = restored_node_alone().await;
+    let node = cluster.node(1);
+    let shard = crate::shard(node, "a");
+    let stored = shard.read_local(0, |counters| counters.0.get("a").copied());
+    assert_eq!(stored.await.unwrap().0, Some(1));
+    let shard = shard.with_timeout(Duration::from_secs(2));
+    let (proposed, read) = tokio::join!(shard.propose("a".to_owned()), shard.read(|_| ()));
+    let reason = "serves once most members have joined";
+    for error in [proposed.unwrap_err(), read.unwrap_err()] {
+        assert_error(&error, ErrorKind::Unavailable, reason);
+    }
+    let health = node.health();
+    assert!(!health.is_ready() && health.is_live());
+    assert!(health.to_string().contains(reason), "{health}");
+
+    cluster.restart(2).await.unwrap();
+    assert_eq!(increment(cluster.node(1), "a").await, 2);
+    eventually(|| cluster.node(1).health().is_ready()).await;
+    for id in 1..=2 {
+        cluster.kill(id).await.unwrap();
+    }
+}
+
+/// A node that is added later is not waited for, even after a restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_node_serves_once_its_absent_members_are_removed() {
+    let mut cluster = restored_node_alone().await;
+    for id in 2..=3 {
+        cluster.node(1).remove_node(id).await.unwrap();
+    }
+    assert_eq!(increment(cluster.node(1), "a").await, 2);
+
+    let node = cluster.node(1);
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let is_joining = || {
+        node.manager()
+            .cluster_state()
+            .unwrap()
+            .standing(4)
+            .is_some()
+    };
+    tokio::select! {
+        added = node.add_node(4, silent.local_addr().unwrap()) => panic!("{added:?}"),
+        () = eventually(is_joining) => {}
+    }
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment(cluster.node(1), "a").await, 3);
+    cluster.kill(1).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_or_recovered_node_refuses_requests_next_to_the_old_majority() {
     for is_restore in [true, false] {
@@ -221,7 +289,10 @@ async fn recovery_takes_the_newest_copy_among_the_survivors() {
     let error = survivor.recover(&exports, |_| false).await.unwrap_err();
     assert_error(&error, ErrorKind::Rejected, "not confirmed");
     survivor.recover(&exports, |_| true).await.unwrap();
-    cluster.restart(1).await.unwrap();
+    fs::remove_dir_all(cluster.directory(2)).unwrap();
+    for id in 1..=2 {
+        cluster.restart(id).await.unwrap();
+    }
     assert_eq!(increment(cluster.node(1), "a").await, 2);
     cluster.shutdown().await.unwrap();
 }

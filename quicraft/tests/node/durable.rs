@@ -313,7 +313,11 @@ async fn streaming_state_becomes_durable_and_survives_a_restore_and_a_recovery()
         .recover(&[backup], |_| true)
         .await
         .unwrap();
-    cluster.restart(1).await.unwrap();
+    fs::remove_dir_all(cluster.directory(2)).unwrap();
+    for id in [1, 2] {
+        cluster.restart(id).await.unwrap();
+    }
+    cluster.node(1).wait_until_ready(PATIENCE).await.unwrap();
     assert_eq!(shard(cluster.node(1)).propose(1).await.unwrap(), 7);
     cluster.shutdown().await.unwrap();
 }

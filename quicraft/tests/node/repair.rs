@@ -474,7 +474,10 @@ async fn recovery_prefers_any_export_to_an_outvoted_replica() {
             .recover(&[export], confirm)
             .await
             .unwrap();
-        cluster.restart(recovered).await.unwrap();
+        std::fs::remove_dir_all(cluster.directory(exported)).unwrap();
+        for node in [recovered, exported] {
+            cluster.restart(node).await.unwrap();
+        }
         let sum = account(cluster.node(recovered))
             .read(|account| account.query(&()))
             .await;

@@ -669,10 +669,15 @@ async fn damaged_database_reaches_neither_a_backup_nor_a_new_node() {
     assert_intact(cluster.node(4)).await;
     for id in 1..=4 {
         cluster.stop(id).await.unwrap();
+        fs::remove_dir_all(cluster.directory(id)).unwrap();
     }
-    fs::remove_dir_all(cluster.directory(1)).unwrap();
     cluster.builder(1).restore(&backup).await.unwrap();
-    cluster.restart(1).await.unwrap();
+    for id in 1..=4 {
+        cluster.restart(id).await.unwrap();
+    }
+    for node in cluster.nodes() {
+        node.wait_until_ready(PATIENCE).await.unwrap();
+    }
     assert_intact(cluster.node(1)).await;
     cluster.shutdown().await.unwrap();
 }

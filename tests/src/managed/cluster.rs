@@ -142,7 +142,9 @@ impl ManagedCluster {
         let spec = ClusterSpec::new(node, records)
             .with_groups(groups)
             .in_zone(self.spec.zones.get(&node).cloned());
-        if self.spec.forced.contains(&node) {
+        // A single bootstrap node may grow without a restart, unless the test has configured its list.
+        let may_grow = members.len() == 1 && !self.members.contains_key(&node);
+        if may_grow || self.spec.forced.contains(&node) {
             spec.force_bootstrap()
         } else {
             spec

@@ -124,6 +124,21 @@ async fn bootstrap_waits_for_all_members() {
     assert_formed(&cluster, &[1, 2, 3]).await;
 }
 
+/// The other members have agreed to the bootstrap, and fail before they have registered.
+#[tokio::test(start_paused = true)]
+async fn bootstrap_node_acknowledges_nothing_until_another_voter_has_registered() {
+    let mut cluster = begun(&[1, 2, 3], &[]).await;
+    until!(cluster.node(1).transport.cluster_uid() != 0);
+    cluster.crash_all(&[2, 3]);
+    sleep(LIMIT).await;
+    let state = cluster.node(1).state();
+    assert!((2..=3).all(|node| !state.nodes[&node].seated));
+    cluster.try_write(1, "alone").await.unwrap_err();
+
+    cluster.begin(2).await;
+    until!(cluster.try_write(1, "on two disks").await.is_ok());
+}
+
 #[tokio::test(start_paused = true)]
 async fn late_node_joins_after_a_forced_bootstrap() {
     let mut cluster = begun(&[1, 2], &[1]).await;

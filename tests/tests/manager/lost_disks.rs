@@ -143,48 +143,97 @@ async fn learner_that_crashes_before_its_first_entry_joins_later() {
     assert_eq!(cluster.standing(4, 4), Some(NodeStanding::Member));
 }
 
-/// The first node's member list contains only itself, so it bootstraps again on an empty disk.
-#[tokio::test(start_paused = true)]
-async fn second_cluster_stops_once_the_first_dials_its_node() {
-    let mut cluster = ManagedCluster::of(1, 1).await;
-    cluster.grow(1, &[2, 3]).await;
-    let first = cluster.node(2).state().uid;
-    cluster.crash(1);
-    cluster.begin_empty(1).await;
-    for _ in 0..2 {
-        let error = within(cluster.manager(1).excluded()).await.unwrap();
-        assert_matches!(error, ClusterError::LostIdentity { node: 1, uid } if uid == first);
-        until!(cluster.manager(1).group_names().is_empty());
-        // After a restart, it needs no peer to find out.
-        cluster.isolate(1);
-        cluster.restart(1).await;
-    }
+/// Returns a cluster whose only node lists only itself.
+async fn single_node() -> ManagedCluster {
+    let mut cluster = ManagedCluster::new(ManagedSpec::new([1], 1));
+    cluster.configure(1, [1]);
+    cluster.begin(1).await;
+    cluster.all_formed().await;
+    cluster
 }
 
-/// Starts `node` as a member of another cluster, which dials node 1. Returns whether node 1 stops.
+/// Grows a single node to a cluster of two, as the manual describes.
+async fn grow_to_two(cluster: &mut ManagedCluster) {
+    cluster.configure(1, [1, 2]);
+    cluster.restart(1).await;
+    until!(cluster.node(1).leader(&orders(0)) == Some(1));
+    cluster.try_write(1, "acknowledged").await.unwrap();
+    cluster.grow(1, &[2]).await;
+}
+
+/// Protocol rule M5: the first node of a grown cluster has a peer to ask when it has lost its disk.
+#[tokio::test(start_paused = true)]
+async fn single_node_grows_only_once_it_lists_another_member() {
+    let mut cluster = single_node().await;
+    let (manager, new) = (cluster.manager(1), cluster.record(2));
+    let added = manager
+        .add_node(new.clone(), GroupSelection::All, &change())
+        .await;
+    let replaced = manager.replace_node(1, new, &change()).await;
+    for error in [added.unwrap_err(), replaced.unwrap_err()] {
+        assert_matches!(error, ClusterError::ListsOnlyItself { node: 1, other: 2 });
+    }
+    assert_eq!(cluster.standing(1, 2), None);
+
+    grow_to_two(&mut cluster).await;
+    cluster.crash_all(&[1, 2]);
+    cluster.begin_empty(1).await;
+    sleep(2 * LIMIT).await;
+    assert_excluded(&cluster, 1);
+}
+
+/// Version 0.1.6 let a cluster grow while its first node kept its original member list.
+#[tokio::test(start_paused = true)]
+async fn node_that_lists_only_itself_starts_only_if_it_is_the_whole_cluster() {
+    let mut cluster = single_node().await;
+    grow_to_two(&mut cluster).await;
+    cluster.crash_all(&[1, 2]);
+    cluster.configure(1, [1]);
+    cluster.begin(1).await;
+    let error = within(cluster.manager(1).excluded()).await.unwrap();
+    assert_matches!(error, ClusterError::ListsOnlyItself { node: 1, other: 2 });
+
+    cluster.configure(1, [1, 2]);
+    cluster.restart(1).await;
+    cluster.begin(2).await;
+    cluster.all_formed().await;
+    cluster.remove(1, 2).await.unwrap();
+    cluster.crash(2);
+    cluster.configure(1, [1]);
+    cluster.restart(1).await;
+    until!(cluster.node(1).leader(&orders(0)) == Some(1));
+    cluster.try_write(1, "alone again").await.unwrap();
+}
+
+/// Starts `node` as a member of another cluster, which dials node 1. Returns whether node 1 refuses
+/// requests.
 async fn is_stopped_by_stranger(cluster: &mut ManagedCluster, node: u64) -> bool {
     cluster.start(node);
     cluster.node(node).transport.set_cluster_uid(7).unwrap();
-    let excluded = timeout(LIMIT, cluster.manager(1).excluded()).await;
+    sleep(LIMIT).await;
     let known = cluster.node(1).transport.expected_by_nodes(7);
     assert_eq!(known.last(), Some(&node_id(node)));
-    excluded.is_ok()
+    cluster.replica(1).check_serving().is_err()
 }
 
 #[tokio::test(start_paused = true)]
 async fn cluster_that_has_grown_is_not_stopped_by_another() {
     let mut cluster = ManagedCluster::of(1, 1).await;
     cluster.grow(1, &[2]).await;
-    assert!(!is_stopped_by_stranger(&mut cluster, 3).await);
+    for stranger in 3..=5 {
+        assert!(!is_stopped_by_stranger(&mut cluster, stranger).await);
+    }
 }
 
-/// One node of another cluster may just have a wrong address. Two are a sign of a lost disk.
+/// One node of another cluster may just have a wrong address. Two show that node 1 should have listed
+/// them.
 #[tokio::test(start_paused = true)]
-async fn single_node_with_data_is_stopped_by_two_strangers_but_not_by_one() {
-    let mut cluster = ManagedCluster::of(1, 1).await;
-    cluster.replica(1).raft().write_blank().await.unwrap();
+async fn single_node_refuses_requests_while_two_strangers_expect_it() {
+    let mut cluster = single_node().await;
     assert!(!is_stopped_by_stranger(&mut cluster, 2).await);
     assert!(is_stopped_by_stranger(&mut cluster, 3).await);
+    cluster.crash(3);
+    until!(cluster.replica(1).check_serving().is_ok());
 }
 
 /// Returns five nodes, of which nodes 1 and 2 have formed a second cluster during a partition. Only
@@ -302,6 +351,11 @@ async fn node_that_lost_its_disk_does_not_vote_in_a_group_that_was_taken_over() 
     begin_taking_over(&mut cluster, 2).await;
     begin_taking_over(&mut cluster, 3).await;
 
+    // Node 2 remembers a later epoch, so an operator has to let the empty node connect.
+    let restore = cluster.node(3).transport.restore_state();
+    until!(*restore.borrow() == quicraft_transport::RestoreState::Behind);
+    cluster.node(2).transport.forget_peer(node_id(3));
+    cluster.node(2).transport.unpark(node_id(3));
     let formed = cluster.manager(3).wait_for_cluster_formation(LIMIT).await;
     assert_matches!(formed, Err(ClusterError::LostIdentity { .. }));
     cluster.try_write(2, "later").await.unwrap_err();

@@ -29,8 +29,14 @@ async fn destroyed(site: &mut Site) -> ([Node; 3], Vec<String>) {
 
 /// For each step of the recovery of `node`, starts from the node's original data, kills the
 /// recovery after that step, runs it again, and checks the keys. Leaves the node's original data in
-/// place.
-async fn kill_at_each_step(site: &Site, node: &mut Node, recover: &[&str], keys: &[String]) -> u32 {
+/// place. The `other_survivors` join it with empty directories.
+async fn kill_at_each_step(
+    site: &Site,
+    node: &mut Node,
+    other_survivors: &mut [Node],
+    recover: &[&str],
+    keys: &[String],
+) -> u32 {
     let original = site.path("original");
     copy(&node.data, &original).await;
     for steps in 1.. {
@@ -48,8 +54,15 @@ async fn kill_at_each_step(site: &Site, node: &mut Node, recover: &[&str], keys:
         let printed = succeeds(&mut node.command(recover)).await;
         assert!(printed.contains("repeats an earlier run"), "{printed}");
         node.start();
+        for other in &mut *other_survivors {
+            fs::remove_dir_all(&other.data).unwrap();
+            other.start();
+        }
         node.ready().await;
         assert_keys(&[&node.http], keys).await;
+        for other in &mut *other_survivors {
+            other.kill().await;
+        }
         node.kill().await;
         copy(&original, &node.data).await;
     }
@@ -67,7 +80,7 @@ async fn the_last_survivor_is_recovered_and_grown_back_to_three_nodes() {
     assert!(report.contains("on node 2  writes after entry"), "{report}");
     assert_eq!(uid(), before);
     let recover = ["recover", "--yes"];
-    assert!(kill_at_each_step(&site, &mut survivor, &recover, &keys).await > 10);
+    assert!(kill_at_each_step(&site, &mut survivor, &mut [], &recover, &keys).await > 10);
 
     succeeds(&mut survivor.command(&recover)).await;
     survivor.start();
@@ -100,11 +113,12 @@ async fn the_last_survivor_is_recovered_and_grown_back_to_three_nodes() {
 #[tokio::test]
 async fn a_recovery_takes_the_most_recent_log_among_the_survivors() {
     let mut site = Site::new(1);
-    let ([_, ahead, mut behind], keys) = destroyed(&mut site).await;
+    let ([_, mut ahead, mut behind], keys) = destroyed(&mut site).await;
     let export = site.path("export").to_str().unwrap().to_owned();
     succeeds(&mut ahead.command(&["export", "--out", &export])).await;
     let recover = ["recover", "--yes", "--with", &export];
-    assert!(kill_at_each_step(&site, &mut behind, &recover, &keys).await > 13);
+    let others = std::slice::from_mut(&mut ahead);
+    assert!(kill_at_each_step(&site, &mut behind, others, &recover, &keys).await > 13);
 
     // Without the export, a second attempt would silently continue from a truncated log.
     let mut killed = behind.command(&recover);

@@ -112,6 +112,10 @@ async fn a_backup_includes_remote_groups_and_its_restore_cannot_join_the_origina
     old[0].kill().await;
     new.start();
     new.shows("/status", "WRONG_CLUSTER").await;
+    // The restored node waits for that peer until it is removed.
+    call(&new.http, "DELETE", "/admin/nodes/2", "")
+        .await
+        .unwrap();
     new.ready().await;
     assert_keys(&[&new.http], &keys).await;
     assert!(call(&new.http, "GET", "/kv/b", "").await.unwrap() == large);

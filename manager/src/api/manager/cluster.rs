@@ -39,7 +39,7 @@ impl RaftManager {
     /// with the lowest ID bootstraps the cluster, and only after all others have responded that
     /// they belong to no cluster ([`ClusterSpec::force_bootstrap`] skips that check). The other members
     /// are added as they arrive, in the same way as with [`RaftManager::add_node`]. A single-node
-    /// cluster starts in the same way, and can grow later.
+    /// cluster starts in the same way, and can grow once its node lists another member.
     ///
     /// `group` describes the meta group, and `meta` is the handle that its state machine updates.
     /// Both must reflect what is on disk. A node that has lost its disk gets an error, and neither

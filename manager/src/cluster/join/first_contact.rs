@@ -1,8 +1,8 @@
 //! Delays the start of a restored or recovered node until its members have had a chance to respond.
 //!
-//! Such a node is the only voter of its groups, so it could acknowledge writes before its first
-//! handshake shows that the original cluster is still running. It cannot wait for long, because its
-//! members may be lost or may not have been started yet. Requests wait as on any node that is starting.
+//! A sole survivor is the whole of its new cluster, so it could acknowledge writes before its first
+//! handshake shows that the nodes which the operator has declared lost are still running. It cannot wait
+//! for long, because they are normally gone. Requests wait as on any node that is starting.
 
 use std::time::Duration;
 

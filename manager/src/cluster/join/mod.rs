@@ -7,9 +7,10 @@
 //! state could admit a voter with an empty disk.
 
 pub(crate) mod admission;
+pub(super) mod alone;
 mod first_contact;
 pub(super) mod identity;
-pub(super) mod second_cluster;
+mod only_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,16 +52,10 @@ pub(crate) struct MetaStartup {
 /// Starts the meta group as soon as this node is allowed to. Returns the group and the log
 /// index that must be applied before the local state counts as current.
 pub(super) async fn join(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     startup: MetaStartup,
 ) -> Result<(Arc<dyn MetaGroup>, u64), ClusterError> {
-    if let Some(recovery) = last_recovery(cluster.transport())? {
-        if recovery.finished.is_none() {
-            return Err(ClusterError::RecoveryUnfinished { node: cluster.me() });
-        }
-        first_contact::wait(cluster).await;
-    }
-    second_cluster::check(cluster)?;
+    follow_recovery(cluster).await?;
 
     let mut disk = Disk {
         me: cluster.me(),
@@ -119,6 +114,7 @@ pub(super) async fn join(
         .start
         .await
         .map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
+    alone::check_members(cluster, &*group).await?;
     if bootstraps {
         // The group starts with this node alone. All other nodes are added like any later node.
         let voters = cluster.spec.own().cloned().into_iter().collect();
@@ -128,6 +124,19 @@ pub(super) async fn join(
             .map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
     }
     Ok((group, floor))
+}
+
+/// Applies the restrictions on a node that has been restored or recovered.
+async fn follow_recovery(cluster: &Arc<Cluster>) -> Result<(), ClusterError> {
+    let Some(recovery) = last_recovery(cluster.transport())? else {
+        return Ok(());
+    };
+    if recovery.finished.is_none() {
+        return Err(ClusterError::RecoveryUnfinished { node: cluster.me() });
+    }
+    only_copy::await_members(cluster, recovery);
+    first_contact::wait(cluster).await;
+    Ok(())
 }
 
 /// Returns whether `peer` refuses this node with `code`.

@@ -13,6 +13,7 @@ use super::planner::Planner;
 use super::repair::{self, RepairService};
 use super::{drain, rebuild};
 use crate::cluster::Cluster;
+use crate::cluster::join::alone;
 use crate::cluster::replicas::Replicas;
 use crate::data::change::ChangeStep;
 use crate::data::error::ClusterError;
@@ -99,6 +100,7 @@ impl Membership {
         options: &'a ChangeOptions,
     ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
         Box::pin(async move {
+            alone::check_member(&self.cluster, record.node)?;
             let mut change = self.change(record.node, options);
             let intent = Intent::Add {
                 record,
@@ -201,6 +203,7 @@ impl Membership {
         options: &'a ChangeOptions,
     ) -> BoxFuture<'a, Result<(ChangeReport, ChangeReport), ClusterError>> {
         Box::pin(async move {
+            alone::check_member(&self.cluster, new.node)?;
             let mut change = self.change(new.node, options);
             let intent = Intent::Replace { old, new };
             change.begin(&intent).await?;

@@ -32,9 +32,6 @@ pub(in crate::cluster) const PROTOCOL: &str = "protocol";
 /// The cluster's ID, followed by the IDs of the nodes that it has removed, one per line.
 pub(in crate::cluster) const REMOVED: &str = "removed";
 
-/// The ID of this node's original cluster, if it bootstrapped a second one after losing its disk.
-pub(in crate::cluster) const FIRST_CLUSTER: &str = "first-cluster.uid";
-
 /// A failure to read or write one of these files on a stopped node.
 #[derive(Debug)]
 pub(crate) enum FileError {

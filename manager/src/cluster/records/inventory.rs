@@ -303,7 +303,6 @@ pub(crate) fn reset_inventory(
 ) -> Result<(), FileError> {
     directory.remove(files::ADDRESSES)?;
     directory.remove(files::FORMER_ADDRESSES)?;
-    directory.remove(files::FIRST_CLUSTER)?;
     directory.remove(files::RESTORE)?;
     directory.remove(CONTRADICTED_FILE)?;
     // The node still has to delete any group that it stored and that has been deleted since.

@@ -22,7 +22,12 @@ pub(crate) struct Journal {
     pub(crate) finished: Option<u64>,
     /// A description of the operation and its files.
     pub(crate) operation: String,
+    /// Whether most members of the new cluster have joined it since.
+    pub(crate) has_members: bool,
 }
+
+/// The last line of a record that [has members](Journal::has_members). Version 0.1.6 ignores it.
+const JOINED: &str = "joined";
 
 impl Journal {
     /// The name of the file, which is in the incarnation's directory.
@@ -65,18 +70,23 @@ impl Journal {
         Ok(directory.keep(Self::FILE, &self.text())?)
     }
 
-    fn text(&self) -> String {
+    pub(in crate::cluster) fn text(&self) -> String {
         let Self {
             uid,
             former,
             finished,
             operation,
+            has_members,
         } = self;
         let finished = match finished {
             Some(epoch) => epoch.to_string(),
             None => "unfinished".to_owned(),
         };
-        format!("{uid:032x}\n{former:032x}\n{finished}\n{operation}\n")
+        let text = format!("{uid:032x}\n{former:032x}\n{finished}\n{operation}\n");
+        if *has_members {
+            return format!("{text}{JOINED}\n");
+        }
+        text
     }
 
     /// Parses the record. Returns `None` if `text` is malformed.
@@ -90,6 +100,7 @@ impl Journal {
                 epoch => Some(epoch.parse().ok()?),
             },
             operation: lines.next()?.to_owned(),
+            has_members: lines.next() == Some(JOINED),
         })
     }
 }
@@ -119,12 +130,13 @@ mod tests {
 
     #[test]
     fn journal_round_trips() {
-        for finished in [None, Some(7)] {
+        for (finished, has_members) in [(None, false), (Some(7), false), (Some(7), true)] {
             let journal = Journal {
                 uid: u128::MAX,
                 former: 1,
                 finished,
                 operation: Journal::describe(false, &BTreeSet::new()),
+                has_members,
             };
             assert_eq!(Journal::parse(&journal.text()), Some(journal));
         }

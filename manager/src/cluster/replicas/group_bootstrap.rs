@@ -160,7 +160,9 @@ async fn bootstrap(
     let id = record.id;
     let voters = registered(state, &record.voters);
     let is_complete = voters.len() == record.voters.len();
-    if !is_complete && waited < cluster.config().founding_patience {
+    // Alone, this node would acknowledge writes that no other disk has.
+    let needs_a_voter = voters.len() == 1 && !cluster.spec.force_found;
+    if !is_complete && (needs_a_voter || waited < cluster.config().founding_patience) {
         return Err(BootstrapError::AwaitingVoters);
     }
 

@@ -42,6 +42,21 @@ pub enum ClusterError {
         /// The node ID in this node's certificate.
         own: u64,
     },
+    /// This node's member list has only the node itself, but its cluster has another node, or was
+    /// asked to add one. Nothing was changed.
+    ///
+    /// With such a list, the node would bootstrap a second cluster if it ever started without its
+    /// data, and the writes to that cluster would be lost.
+    #[error(
+        "node {node} lists only itself as a member, so it cannot be in a cluster with node {other}; \
+         add node {other} to the member list of node {node}, and restart node {node}"
+    )]
+    ListsOnlyItself {
+        /// This node's ID.
+        node: u64,
+        /// The ID of the other node.
+        other: u64,
+    },
     /// The cluster expects this node to have data, but the node's disk is empty.
     ///
     /// If the directory is merely wrong or not mounted, correct that and start the node again. Otherwise
@@ -52,8 +67,7 @@ pub enum ClusterError {
         "node {node} does not have the data of the cluster that lists it; is its data directory the \
          right one, and is its volume mounted? If it has lost its disk, \
          start it with a new ID and a different port, and call replace_node({node}, new) or run \
-         `quicraft replace` on a member; if it is a new node that listed only itself as a member, \
-         empty its data directory and list some existing members"
+         `quicraft replace` on a member"
     )]
     LostIdentity {
         /// This node's ID.

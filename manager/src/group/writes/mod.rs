@@ -35,7 +35,7 @@ use super::{LocalRaft, errors};
 use crate::lock::lock;
 use crate::observation::clock::{ClockReading, ClusterClock, Stamping};
 use crate::requests::forward::{
-    Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
+    Access, Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
 };
 
 pub(crate) use self::cycle::Cycles;
@@ -81,7 +81,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     ) -> Result<Vec<Outcome<Written<C>>>, MemberError> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
-        self.raft.origin.check_cluster_as_leader()?;
+        self.raft.origin.check_cluster_as_leader(Access::Writes)?;
         // Refuse writes on an outvoted replica, because the response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the others, so it does not serve";

@@ -13,6 +13,7 @@ use crate::group::{Restore, RestorePhase};
 use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::node::watch::{FormationReport, FormationState};
+use crate::requests::forward::{AWAITS_MEMBERS, Access};
 use crate::{GroupName, ShardFamily};
 
 /// Returns the reason why a local group is not ready, or `None` if it is ready.
@@ -208,6 +209,9 @@ impl Progress {
                 return FormationState::Pending(reason.to_owned());
             }
             Phase::Asking(_) | Phase::Running | Phase::Failed(_) => {}
+        }
+        if node == self.me && self.local.concerns.withholds(Access::Writes) {
+            return FormationState::Pending(AWAITS_MEMBERS.to_owned());
         }
         match state.standing(node) {
             // A configured member that has since been removed does not block formation.

@@ -1,7 +1,7 @@
 //! Detects that most of this node's configured members belong to another cluster, and makes the node
 //! refuse requests meanwhile.
 //!
-//! That happens when one node is restored or recovered, and the others keep their old data. The node
+//! That happens when one node is recovered or bootstraps by force, and the others keep their data. The node
 //! is the only voter of its groups, so it would return outdated data, and acknowledge writes that the
 //! other cluster never gets. It keeps running, and serves again once enough members have joined it.
 //!
@@ -30,10 +30,11 @@ pub(crate) fn update(local: &LocalGroups, cluster: &Progress) -> Option<Reason> 
     let mut peers: BTreeSet<_> = configured_peers(transport, cluster).collect();
     // Also count the other cluster's remaining nodes, because it may have replaced some of the
     // configured members. Skip this if no configured member belongs to that cluster. Its nodes are
-    // then more likely former members that a recovery has left behind.
+    // then more likely former members that a recovery has left behind. A node that has always been
+    // alone has only this evidence that it was meant to join that cluster.
     let other_uid = *transport.expected_by().borrow();
     if let Some(uid) = other_uid
-        && peers.iter().any(|&peer| is_foreign(transport, peer))
+        && (has_always_been_alone(cluster) || peers.iter().any(|&peer| is_foreign(transport, peer)))
     {
         peers.extend(transport.expected_by_nodes(uid));
     }
@@ -72,6 +73,10 @@ pub(crate) fn is_possible(transport: &TransportHandle, cluster: &Progress) -> bo
         !transport.peer(peer).is_linked() && registered().all(|node| node != peer.get())
     });
     is_most(cluster, unknown.count(), registered())
+}
+
+fn has_always_been_alone(cluster: &Progress) -> bool {
+    cluster.configured.len() == 1 && cluster.meta.state().nodes.len() <= 1
 }
 
 fn configured_peers(

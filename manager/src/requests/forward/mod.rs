@@ -41,7 +41,7 @@ pub(crate) use guide::{Guide, Members, TimedOut};
 pub(crate) use leader_queue::LeaderQueues;
 pub(crate) use member_error::MemberError;
 pub(crate) use numbers::{Number, Numbers};
-pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
+pub(crate) use origin::{AWAITS_MEMBERS, Access, Concerns, Origin, link_problem, reaches};
 pub(crate) use outcome::{Awaited, Outcome};
 pub(crate) use pace::BEHIND_RESERVE;
 pub(crate) use pending::{Replying, Response};

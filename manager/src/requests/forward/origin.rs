@@ -1,7 +1,7 @@
 //! Limits the requests that this node makes to a group, and builds the errors for those requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_transport::connection_state::Backoff;
@@ -41,7 +41,37 @@ pub(crate) struct Concerns {
     reasons: Arc<Mutex<Vec<Reason>>>,
     /// Whether most of the node's members belong to another cluster. Every request reads this.
     is_outnumbered: Arc<AtomicBool>,
+    /// The requests that wait for members to join, after a restore or a recovery.
+    withheld: Arc<Withheld>,
 }
+
+/// A kind of request that a leader serves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Access {
+    Reads,
+    Writes,
+}
+
+#[derive(Debug, Default)]
+struct Withheld {
+    reads: AtomicBool,
+    writes: AtomicBool,
+    /// The name of the meta group, which serves all requests.
+    meta: OnceLock<GroupName>,
+}
+
+impl Withheld {
+    const fn flag(&self, access: Access) -> &AtomicBool {
+        match access {
+            Access::Reads => &self.reads,
+            Access::Writes => &self.writes,
+        }
+    }
+}
+
+/// The reason why a node that [awaits its members](Concerns::await_members) does not serve.
+pub(crate) const AWAITS_MEMBERS: &str = "it has the only copy of a restored or recovered cluster, and \
+    serves once most members have joined it; see docs/runbook/not-ready.md";
 
 impl Concerns {
     pub(crate) fn set(&self, reasons: Vec<Reason>) {
@@ -51,6 +81,24 @@ impl Concerns {
     /// Sets whether all groups refuse requests, because most members belong to another cluster.
     pub(crate) fn set_outnumbered(&self, is_outnumbered: bool) {
         self.is_outnumbered.store(is_outnumbered, Ordering::Relaxed);
+    }
+
+    /// Makes the groups that this node leads refuse requests, except for the group `meta`.
+    pub(crate) fn await_members(&self, meta: &GroupName) {
+        self.withheld.meta.get_or_init(|| meta.clone());
+        for access in [Access::Reads, Access::Writes] {
+            self.withheld.flag(access).store(true, Ordering::Release);
+        }
+    }
+
+    /// Undoes [`Concerns::await_members`] for one kind of request.
+    pub(crate) fn grant(&self, access: Access) {
+        self.withheld.flag(access).store(false, Ordering::Release);
+    }
+
+    /// Returns whether this kind of request waits for members to join.
+    pub(crate) fn withholds(&self, access: Access) -> bool {
+        self.withheld.flag(access).load(Ordering::Acquire)
     }
 
     fn text(&self) -> String {
@@ -234,10 +282,16 @@ impl Origin {
     }
 
     /// Works like [`Origin::check_cluster`], for a request that has reached this node as the leader.
-    pub(crate) fn check_cluster_as_leader(&self) -> Result<(), MemberError> {
+    /// It also fails while the node awaits its members. The caller retries, because they join soon.
+    pub(crate) fn check_cluster_as_leader(&self, access: Access) -> Result<(), MemberError> {
         let text = "most of its members belong to another cluster";
         self.check_cluster()
-            .map_err(|_| MemberError::NotNow(text.to_owned()))
+            .map_err(|_| MemberError::NotNow(text.to_owned()))?;
+        if self.concerns.withholds(access) && self.concerns.withheld.meta.get() != Some(&self.name)
+        {
+            return Err(MemberError::NotNow(AWAITS_MEMBERS.to_owned()));
+        }
+        Ok(())
     }
 
     /// Waits until no request is in flight or `deadline` passes. Returns the number of requests

@@ -62,8 +62,6 @@ pub type ClientAccess = cluster::ClientAccess<App>;
 pub struct App {
     /// How often the node's data has been wiped or replaced.
     pub disk: u64,
-    /// Whether the node has bootstrapped a cluster of its own after losing its disk.
-    pub is_alone: bool,
     /// The node's register groups.
     pub opened: Opened,
     /// The node's storage and its power supply.

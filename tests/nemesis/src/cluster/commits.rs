@@ -41,7 +41,7 @@ impl Commits {
     /// of another node.
     pub(super) fn check(&mut self, node: &Node) -> Vec<String> {
         let mut problems = Vec::new();
-        if self.is_suspended || node.is_alone || self.lost.contains(&node.id) {
+        if self.is_suspended || self.lost.contains(&node.id) {
             return problems;
         }
         for group in node.manager.group_status() {

@@ -23,8 +23,6 @@ pub enum Damage {
     IncarnationLost,
     /// The node loses its whole disk.
     Wiped,
-    /// The node loses its whole disk, and its member list contains only the node itself.
-    WipedAlone,
     /// The node's data is replaced with its backup.
     Restored,
     /// The node's data is replaced with a copy that was taken while it ran.
@@ -94,9 +92,8 @@ impl Cluster {
                 (self.base.host(id).directory, state.full_backup) = (new_directory(), None);
                 state.disk += 1;
             }
-            Damage::Wiped | Damage::WipedAlone => {
+            Damage::Wiped => {
                 self.base.host(id).wipe();
-                state.is_alone = damage == Damage::WipedAlone;
                 state.disk += 1;
             }
             Damage::Unmounted => {

@@ -33,8 +33,7 @@ impl Cluster {
     /// Returns the cluster configuration of `node`. Operators keep the member list up to date when
     /// they replace a node or move one.
     pub(super) fn cluster_spec(&self, node: u64) -> ClusterSpec {
-        let is_alone = self.states.get(&node).is_some_and(|state| state.is_alone);
-        let first = (1..=self.plan.nodes).filter(|_| !is_alone);
+        let first = 1..=self.plan.nodes;
         let mut members: BTreeSet<_> = first.map(|it| self.current(it)).chain([node]).collect();
         let lists_all = self.states.get(&node).is_some_and(|it| it.lists_all_nodes);
         // A node that has moved may be a copy, so it may refuse to dial peers that it does not list.
@@ -46,7 +45,7 @@ impl Cluster {
         let first = (1..node).find(|&it| self.current(it) == node);
         let zone = self.plan.has_zones.then(|| zone_of(first.unwrap_or(node)));
         let spec = ClusterSpec::new(node, records).in_zone(zone);
-        if !self.plan.managed && !is_alone {
+        if !self.plan.managed {
             let groups = (FIRST_GROUP..).zip(&self.plan.groups);
             return groups.fold(spec, |spec, (id, name)| {
                 let voters = members.range(..=self.plan.nodes).copied();
@@ -120,7 +119,6 @@ impl Cluster {
         let (spec, state) = (self.cluster_spec(id), &self.states[&id]);
         let app = App {
             disk: state.disk,
-            is_alone: state.is_alone,
             opened: Opened::default(),
             meta_disk: storage.disk(META),
             storage,
@@ -154,10 +152,6 @@ impl Cluster {
                 lock(&problems).push(format!("node {id} failed to initialize: {error}"));
             }
         });
-        // SECURITY.md documents that writes to a second cluster are lost.
-        if state.is_alone {
-            self.serving.close(id);
-        }
     }
 
     /// Opens the storage for a new incarnation, which is disconnected when its power fails.

@@ -88,8 +88,6 @@ pub(super) struct NodeState {
     pub(super) disk: u64,
     /// The error with which the log store refused the last start.
     pub(super) refusal: Option<String>,
-    /// Whether the node's member list contains only the node itself.
-    pub(super) is_alone: bool,
     /// Whether the node's member list also contains the nodes that were added later.
     pub(super) lists_all_nodes: bool,
     /// The timeouts for the next start.

@@ -204,9 +204,7 @@ impl Observer {
     }
 
     fn observe(&mut self, cluster: &Cluster) -> Observation {
-        let running = cluster
-            .nodes()
-            .filter(|node| node.storage.power.is_on() && !node.is_alone);
+        let running = cluster.nodes().filter(|node| node.storage.power.is_on());
         let nodes = running.map(|node| self.node(cluster, node)).collect();
         Observation {
             at: self.begin.elapsed(),

@@ -22,7 +22,7 @@ const LOSSES: [Damage; 14] = [
     Damage::BitFlipInUse,
     Damage::IncarnationLost,
     Damage::Wiped,
-    Damage::WipedAlone,
+    Damage::Wiped,
     Damage::Unmounted,
     Damage::Unmounted,
     Damage::Unmounted,

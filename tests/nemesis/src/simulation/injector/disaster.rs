@@ -94,7 +94,7 @@ impl Injector {
     }
 
     /// Reads the shards of the new cluster on `node`, which has all of them until others have
-    /// joined.
+    /// joined. It may serve only local reads until then.
     async fn read_shards(&self, node: u64) -> Result<Contents, String> {
         let deadline = Instant::now() + SERVE_TIMEOUT;
         while Instant::now() < deadline {
@@ -106,7 +106,7 @@ impl Injector {
             let declared = state.groups.keys().filter(|it| node.shard(it).is_some());
             let declared = Vec::from_iter(declared);
             for hosted in declared.iter().filter_map(|it| node.opened.get(it)) {
-                contents.extend(hosted.content().await.map(|it| (hosted.id(), it)));
+                contents.extend(hosted.local_content().await.map(|it| (hosted.id(), it)));
             }
             if !declared.is_empty() && contents.len() == declared.len() {
                 return Ok(contents);

@@ -104,11 +104,7 @@ impl Injector {
     /// know the cluster.
     pub(super) fn member_from(&self, id: u64) -> Option<&Node> {
         let mut members = self.members.range(id..).chain(&self.members);
-        let runs = |id: &&u64| {
-            self.cluster
-                .running(**id)
-                .is_some_and(|node| !node.is_alone)
-        };
+        let runs = |id: &&u64| self.cluster.running(**id).is_some();
         let id = *members.find(runs)?;
         self.cluster.running(id)
     }

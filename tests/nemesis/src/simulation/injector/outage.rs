@@ -149,7 +149,7 @@ impl Injector {
     /// Heals the majority that `outage` leaves, and breaks the other nodes. Returns `None`, and
     /// changes nothing, if the cluster has not formed or its undamaged nodes are not a majority.
     pub(in crate::simulation) async fn begin_outage(&mut self, outage: Outage) -> Option<Majority> {
-        let groups = newest_replicas(self.cluster.nodes().filter(|node| !node.is_alone));
+        let groups = newest_replicas(self.cluster.nodes());
         let nodes = self.choose_majority(outage.node, &groups)?;
         let is_hidden = nodes.iter().any(|&id| self.cluster.running(id).is_none());
         let majority = Majority {
@@ -222,7 +222,7 @@ impl Injector {
     /// Returns the voters that the groups will have once their recorded changes have taken effect.
     fn recorded_voters(&self) -> BTreeSet<BTreeSet<u64>> {
         let mut sets = BTreeSet::new();
-        for node in self.cluster.nodes().filter(|node| !node.is_alone) {
+        for node in self.cluster.nodes() {
             let state = node.cluster_state();
             for (name, group) in &state.groups {
                 let moving = state.replication.as_ref().and_then(|it| it.moves.get(name));

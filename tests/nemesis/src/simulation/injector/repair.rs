@@ -184,7 +184,7 @@ impl Injector {
             .map_or(0, |node| node.incarnation);
         let stage = match damage {
             Damage::Files(_) | Damage::BitFlipInUse => Stage::Suspect { run },
-            Damage::Wiped | Damage::WipedAlone => Stage::Wiped,
+            Damage::Wiped => Stage::Wiped,
             Damage::Restored | Damage::RolledBack | Damage::IncarnationLost => Stage::Restored,
             Damage::Unmounted => Stage::Unmounted {
                 starts: self.repairs.rng.random_range(1..10),

@@ -78,7 +78,6 @@ impl Injector {
     /// has not asked for.
     pub(in crate::simulation) fn watch_tolerance(&mut self) -> Vec<String> {
         let cluster = &self.cluster;
-        let nodes = || cluster.nodes().filter(|node| !node.is_alone);
         // An older leader cannot make joint changes. A node that has been upgraded while it is down
         // still counts as old for its peers.
         let seems_old = |id, to: &Node| {
@@ -88,14 +87,16 @@ impl Injector {
             let version = peer.and_then(|it| to.manager.transport().peer(it).version());
             version.is_some_and(|it| it < JOINT_CHANGES_SINCE)
         };
-        let is_current =
-            |id| cluster.protocol(id) == Protocol::Current && !nodes().any(|it| seems_old(id, it));
+        let is_current = |id| {
+            cluster.protocol(id) == Protocol::Current
+                && !cluster.nodes().any(|it| seems_old(id, it))
+        };
         let (Some(node), true) = (self.member_from(1), (1..=self.nodes).all(is_current)) else {
             self.tolerance.start_over();
             return Vec::new();
         };
         let (state, mut problems) = (node.cluster_state(), Vec::new());
-        for (id, sample) in newest_replicas(nodes()) {
+        for (id, sample) in newest_replicas(cluster.nodes()) {
             let (name, history) = (
                 &sample.status.name,
                 self.tolerance.groups.entry(id).or_default(),
