@@ -521,7 +521,12 @@ async fn heal(injector: &mut Injector, observer: &mut Observer, trace: &Trace) -
 fn tick(injector: &mut Injector, observer: &mut Observer) {
     injector.cluster.tick();
     injector.follow_cancellations();
-    let mut problems = injector.repair();
+    // The shards of a faulty release are meant to fail, and only the rollback repairs them.
+    let mut problems = if injector.cluster.nodes().any(|node| node.cannot_load) {
+        Vec::new()
+    } else {
+        injector.repair()
+    };
     problems.extend(injector.watch_tolerance());
     problems.extend(injector.watch_protocol());
     problems.extend(injector.watch_cancellations());

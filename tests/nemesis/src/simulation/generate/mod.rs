@@ -137,6 +137,15 @@ impl Schedule {
 impl Generator {
     /// Generates the steps that the features of a `Node` run need once.
     fn opening(&mut self, round: u64, lasts: Duration) {
+        // Nodes with an older protocol version do not report their replicas.
+        let ships_faulty_release = self.features.has_releases
+            && round % 4 == 2
+            && self.features.first_protocol.is_none()
+            && !self.features.has_disaster;
+        if ships_faulty_release {
+            self.ship_faulty_release();
+            self.close_fault();
+        }
         if self.features.has_disaster {
             self.online_backup();
             self.disaster(lasts);
@@ -145,7 +154,7 @@ impl Generator {
             self.add_node();
             self.close_fault();
         }
-        match self.features.has_releases {
+        match self.features.has_releases && !ships_faulty_release {
             true if round % 8 == 1 => self.upgrade_without_one_node(),
             true => self.hold_release(),
             false => {}

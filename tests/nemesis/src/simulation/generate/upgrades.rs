@@ -59,6 +59,24 @@ impl Generator {
         self.now += lasts;
     }
 
+    /// Restarts all nodes with a release that cannot load the shards, asks for the switch, and rolls
+    /// back. The cluster must not switch, so that release 1 serves the data again.
+    pub(super) fn ship_faulty_release(&mut self) {
+        // The shards need some commands, or there would be nothing to load.
+        self.now += Duration::from_secs(2);
+        let lasts = Duration::from_secs(5);
+        for node in 1..=self.nodes {
+            self.both(Duration::ZERO, Step::InstallFaulty(node), Step::Start(node));
+            self.step(lasts, Step::Install(node, Version::One));
+        }
+        let operator = self.node();
+        self.step(lasts / 2, Step::ActivateRelease(operator));
+        for node in 1..=self.nodes {
+            self.step(lasts, Step::Start(node));
+        }
+        self.now += lasts;
+    }
+
     /// Upgrades or rolls back some nodes. Sometimes an operator also asks for the switch, or holds
     /// it back, in the meantime.
     pub(super) fn switch_release(&mut self) {
