@@ -9,9 +9,9 @@ use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, decode_value, sharing,
+    CodecError, ValueEncoder, ValueForm, check_decoded, decode_value, sharing,
 };
-use quicraft_transport::{Refusal, RefusalCode};
+use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -76,12 +76,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     pub(super) async fn propose(
         &self,
         form: ValueForm,
+        from: u64,
         version: u16,
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let _token = self.unanswered.token();
-        let batch = vec![self.decode(form, &body, deadline)?];
+        let batch = vec![self.decode(form, &body, self.runs_later_release(from), deadline)?];
         drop(body);
 
         let encoder = self.encoder(form, version);
@@ -101,12 +102,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     /// Proposes a batch of commands, and returns what [`Self::propose`] would return for each of them.
     pub(super) async fn propose_many(
         &self,
+        from: u64,
         version: u16,
         batch: Commands,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let _token = self.unanswered.token();
         let now = Instant::now();
+        let is_from_later_release = self.runs_later_release(from);
         let count = batch.commands.len();
         let mut deadlines = Vec::with_capacity(count);
         let mut valid = Vec::with_capacity(count);
@@ -114,7 +117,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         for (position, (time_left, body)) in batch.commands.into_iter().enumerate() {
             let deadline = deadline.min(now + time_left.min(WAIT_MAX));
             deadlines.push(deadline);
-            match self.decode(ValueForm::Named, &body, deadline) {
+            match self.decode(ValueForm::Named, &body, is_from_later_release, deadline) {
                 Ok(submission) => valid.push(submission),
                 Err(refusal) => refusals.push((position, refusal)),
             }
@@ -180,17 +183,28 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
             .map_err(unsendable_response)
     }
 
+    fn runs_later_release(&self, node: u64) -> bool {
+        let handle = &self.raft.origin.handle;
+        NodeId::new(node).is_ok_and(|node| handle.peer(node).runs_later_release())
+    }
+
     fn decode(
         &self,
         form: ValueForm,
         body: &Bytes,
+        is_from_later_release: bool,
         deadline: Instant,
     ) -> Result<Submission<C::D>, Refusal> {
         // The sender checked the size too, but against its own limits.
         fits_log(self.raft.origin.handle.config(), form, body)
             .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
         let bytes = body.len();
-        let command = sharing(body, |body| decode_value(form, body)).map_err(undecodable)?;
+        let command: C::D = sharing(body, |body| decode_value(form, body)).map_err(undecodable)?;
+        // This node would propose the command without the fields that its release lacks.
+        if is_from_later_release && form == ValueForm::Named {
+            let may_ignore = |_field: &str| false;
+            check_decoded(body, &command, may_ignore, &mut BytesMut::new()).map_err(undecodable)?;
+        }
         Ok(Submission {
             command: self.check_for_older_nodes(command)?,
             bytes,

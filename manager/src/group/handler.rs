@@ -85,13 +85,19 @@ where
         let response = match method {
             method::PROPOSE | method::PROPOSE_NAMED => {
                 let form = method::form(method);
-                return self.forwarded.propose(form, version, body, deadline).await;
+                return self
+                    .forwarded
+                    .propose(form, from, version, body, deadline)
+                    .await;
             }
             method::PROPOSE_MANY => {
                 let batch = Commands::decode(body).map_err(|malformed| {
                     Refusal::new(RefusalCode::Undecodable, malformed.to_string())
                 })?;
-                return self.forwarded.propose_many(version, batch, deadline).await;
+                return self
+                    .forwarded
+                    .propose_many(from, version, batch, deadline)
+                    .await;
             }
             method::OUTCOME => return self.forwarded.outcome(&body).boxed().await,
             method::READ_POINT => {

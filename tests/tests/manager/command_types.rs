@@ -102,9 +102,9 @@ async fn entry_that_no_encoding_preserves_is_reported_and_not_replicated() {
     }
 }
 
-/// Node 2 runs release 1, which drops the new field `ttl` from its log. It then becomes the leader
-/// and replicates its copy to node 3. The replicas agree because the application follows the guide,
-/// and sets the field only once `lowest_release` allows it.
+/// Node 2 runs release 1, which lacks the new field `ttl`. It then becomes the leader and replicates
+/// its copy to node 3. Nothing is refused, because the application follows the guide, and sets the
+/// field only once `lowest_release` allows it.
 #[tokio::test(start_paused = true)]
 async fn new_field_that_waits_for_the_lowest_release_is_never_stripped() {
     let nodes = TypedCluster::start(3, |it| it.releases = [(1, 2), (2, 1), (3, 2)].into()).await;
@@ -127,6 +127,30 @@ async fn new_field_that_waits_for_the_lowest_release_is_never_stripped() {
         until!(group.status().applied_index >= Some(next.log_id.index));
     }
     assert_eq!(nodes.applied(1), nodes.applied(3));
+}
+
+/// Protocol rule R19: node 2 runs release 1, and the application sets the new field too early.
+#[tokio::test(start_paused = true)]
+async fn older_node_refuses_a_new_field_as_a_leader_and_as_a_follower() {
+    let releases = |spec: &mut ManagedSpec| spec.releases = [(1, 2), (2, 1), (3, 2)].into();
+    let nodes = TypedCluster::start(3, releases).await;
+    let (first, old, _third) = join!(nodes.open(1), nodes.open_old(2), nodes.open(3));
+    nodes.bootstrap(&first).await;
+    let manager = nodes.cluster.manager(1);
+
+    manager.transfer(first.name(), 2, soon()).await.unwrap();
+    let written = first.propose(put("plain", None), once()).await.unwrap();
+    assert_eq!(written.leader, 2);
+    let error = first.propose(put("lock", Some(30)), once()).await;
+    assert_says(error.unwrap_err(), "ttl");
+
+    manager.transfer(first.name(), 1, soon()).await.unwrap();
+    let is_report = |event: &Event| matches!(event, Event::EntryUndecodable { .. });
+    let (_, written) = join!(
+        nodes.cluster.node(2).event(is_report),
+        first.propose(put("lock", Some(30)), once())
+    );
+    assert!(old.status().last_log_index < Some(written.unwrap().log_id.index));
 }
 
 /// Protocol rule M1: node 3 is down, and node 4 runs a release that cannot decode one entry. It

@@ -257,6 +257,13 @@ impl Peer {
         }
     }
 
+    /// Returns whether the peer had a higher application release than this node on the current or
+    /// last link. This method is public only so that Quicraft's other crates can use it.
+    #[doc(hidden)]
+    pub fn runs_later_release(&self) -> bool {
+        lock(&self.state.history).release > Some(self.local.release)
+    }
+
     /// Returns the peer's boot ID on the current or last link, or `None` if there has never been
     /// one.
     #[doc(hidden)]

@@ -134,7 +134,7 @@ where
     /// Protocol rule R18: handles an append, with or without entries.
     async fn append(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         let refusals = &self.dispatcher.refusals;
-        let decoder = refusals.decoder(context);
+        let decoder = self.dispatcher.decoder(context);
         let request = offload::decode(body, move |body| decode_append::<C>(body, decoder))
             .await
             .map_err(|error| self.dispatcher.undecodable_append(context, error))

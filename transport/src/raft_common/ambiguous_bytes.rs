@@ -45,9 +45,9 @@ impl EntryRefusals {
     /// Returns the decoder for the entries of an append stream.
     pub(crate) fn decoder(&self, context: &CallContext) -> EntryDecoder {
         EntryDecoder {
-            form: form_of(context.method),
             refuses_ambiguous_bytes: has_ambiguous_bytes(context.version)
                 && !self.has_refused(context),
+            ..form_of(context.method).into()
         }
     }
 

@@ -9,6 +9,7 @@ use tokio::io::AsyncRead;
 
 use super::ambiguous_bytes::EntryRefusals;
 use super::codec::in_full;
+use super::host_value::EntryDecoder;
 use super::node_ids::NodeIds;
 use super::openraft_version::{OpenraftVersion, RaftTypes};
 use super::snapshot::{Claim, ReceiveError, SnapshotIo, SnapshotKeeper, Spawn};
@@ -17,7 +18,7 @@ use super::wire::{
     SnapshotOfferReply, SnapshotOfferRequest, SnapshotReply, WireError, encode, transfer_length,
 };
 use crate::service::CallContext;
-use crate::{Event, GroupId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
+use crate::{Event, GroupId, NodeId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
 
 /// The part of a group's Raft service that does not depend on the openraft version. It verifies the
 /// sender of each message and receives snapshots.
@@ -29,6 +30,8 @@ pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
     pub(crate) refusals: EntryRefusals,
+    /// Returns whether a node has a higher application release than this one.
+    runs_later_release: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
 
 impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
@@ -56,10 +59,15 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
                 peer.status().link_id
             }
         });
+        let runs_later_release = Box::new({
+            let handle = handle.clone();
+            move |node| handle.peer(node).runs_later_release()
+        });
 
         Self {
             identity,
             refusals: EntryRefusals::new(refusing_link),
+            runs_later_release,
             ..Self::with_parts(ids, group, snapshots, raise, spawn_on(handle))
         }
     }
@@ -79,6 +87,15 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             snapshots: SnapshotKeeper::new(group, snapshots, spawn),
             raise,
             refusals: EntryRefusals::new(Box::new(|_| None)),
+            runs_later_release: Box::new(|_| false),
+        }
+    }
+
+    /// Returns the decoder for the entries of an append stream.
+    pub(crate) fn decoder(&self, context: &CallContext) -> EntryDecoder {
+        EntryDecoder {
+            refuses_ignored_data: (self.runs_later_release)(context.from.node()),
+            ..self.refusals.decoder(context)
         }
     }
 

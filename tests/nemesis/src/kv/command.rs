@@ -257,7 +257,7 @@ full_command! {
 }
 
 full_command! {
-    /// The full command of release 2.
+    /// The full command of release 2. It has no price yet, because release 1 would refuse one.
     PricedOrder {
         #[serde(default = "no_price")]
         price: Option<i64> = price,
@@ -269,8 +269,8 @@ const fn no_price() -> Option<i64> {
     None
 }
 
-fn price(operation: u64) -> Option<i64> {
-    (!operation.is_multiple_of(4)).then_some(-(operation as i64))
+const fn price(_operation: u64) -> Option<i64> {
+    None
 }
 
 fn origin(operation: u64) -> Origin {

@@ -98,7 +98,7 @@ where
         let dispatcher = Arc::clone(&service.dispatcher);
         let refusal_context = context.clone();
 
-        let decoder = dispatcher.refusals.decoder(&context);
+        let decoder = dispatcher.decoder(&context);
         let decoded = Box::pin(requests.then(move |body| {
             offload::decode(body, move |body| {
                 sharing(body, |bytes| decode_append::<C>(bytes, decoder))

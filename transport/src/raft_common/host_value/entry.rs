@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 
 use super::digest::{digest, has_digest};
 use super::encoding::Encoding;
+use super::ignored::check_decoded;
 use super::probe::is_verbatim;
-use super::{ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists, named};
+use super::{Captured, ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists, named};
 use crate::frame::PROTOCOL_VERSION;
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
@@ -139,6 +140,9 @@ pub(crate) struct EntryDecoder {
     pub(crate) form: ValueForm,
     /// Whether the leader [may have written](crate::raft_common::ambiguous_bytes) a list as a byte string.
     pub(crate) refuses_ambiguous_bytes: bool,
+    /// Whether the leader runs a later release, whose commands may have fields that this one lacks.
+    /// This node would store such a command without them, and might replicate it like that.
+    pub(crate) refuses_ignored_data: bool,
 }
 
 impl From<ValueForm> for EntryDecoder {
@@ -146,6 +150,7 @@ impl From<ValueForm> for EntryDecoder {
         Self {
             form,
             refuses_ambiguous_bytes: false,
+            refuses_ignored_data: false,
         }
     }
 }
@@ -157,6 +162,9 @@ impl EntryDecoder {
         bytes: &[u8],
     ) -> Result<T, CodecError> {
         let value = decode_entry_value(self.form, bytes)?;
+        if self.refuses_ignored_data && self.form == ValueForm::Named && !is_verbatim(&value) {
+            check_entry(bytes, &value)?;
+        }
         if !self.refuses_ambiguous_bytes || self.form != ValueForm::Named {
             return Ok(value);
         }
@@ -176,6 +184,24 @@ impl EntryDecoder {
         }
         Ok(value)
     }
+}
+
+/// Checks that `value` has all data of the entry or the command from which it was decoded.
+fn check_entry<T: Serialize>(bytes: &[u8], value: &T) -> Result<(), CodecError> {
+    let unpacked = unpack_lists(bytes)?;
+    let bytes = unpacked.as_deref().unwrap_or(bytes);
+    let may_ignore = |_field: &str| false;
+    check_decoded(bytes, value, may_ignore, &mut BytesMut::new())
+}
+
+/// Converts a value with packed lists to plain MessagePack. Returns `None` for any other value.
+fn unpack_lists(bytes: &[u8]) -> Result<Option<BytesMut>, CodecError> {
+    let [LISTS, value @ ..] = bytes else {
+        return Ok(None);
+    };
+    let mut plain = BytesMut::from(&[PLAIN][..]);
+    Encoding::MessagePack.encode(&lists::decode::<Captured>(value)?, &mut plain)?;
+    Ok(Some(plain))
 }
 
 /// The error for an entry that decodes to a different value if its byte strings are read as lists.

@@ -9,8 +9,10 @@ use serde_json::json;
 
 use super::super::encoding::Encoding;
 use super::super::{
-    CodecError, ValueForm, check_decoded, decode_value, fingerprint, had_fingerprint, outline,
+    CodecError, EntryDecoder, LeaderLog, ValueForm, check_decoded, decode_value, fingerprint,
+    had_fingerprint, outline,
 };
+use crate::frame::PROTOCOL_VERSION;
 
 #[derive(Serialize, Deserialize)]
 struct Old {
@@ -196,5 +198,25 @@ fn ignored_data_is_found_in_every_encoding_with_names() {
         assert_eq!(lost(Some(7), |_| false).as_deref(), Some("owner"));
         assert_eq!(lost(Some(7), |field| field == "owner"), None);
         assert_eq!(lost(None, |_| false), None);
+    }
+}
+
+/// Protocol rule R19: a follower refuses to drop data from the entry of a later release.
+#[test]
+fn ignored_data_is_found_in_an_entry_with_packed_lists() {
+    let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
+    let decoder = EntryDecoder {
+        refuses_ignored_data: true,
+        ..ValueForm::Named.into()
+    };
+    for owner in [None, Some(7)] {
+        let command = (vec![200_u8; 100], json!({"text": "a", "owner": owner}));
+        let mut bytes = BytesMut::new();
+        let written = LeaderLog::default().write(encoder, 1, &command, 1_000, &mut bytes);
+        assert!(written.unwrap() < 150, "the list is packed");
+        match decoder.decode::<(Vec<u8>, Old)>(&bytes) {
+            Ok(_) => assert_eq!(owner, None),
+            Err(error) => assert!(owner.is_some() && error.to_string().contains("owner")),
+        }
     }
 }

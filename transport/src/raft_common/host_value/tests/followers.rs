@@ -201,6 +201,7 @@ enum TextOrList {
 const CAREFUL: EntryDecoder = EntryDecoder {
     form: ValueForm::Named,
     refuses_ambiguous_bytes: true,
+    refuses_ignored_data: false,
 };
 
 proptest! {
@@ -221,7 +222,7 @@ proptest! {
             let version = version.min(PROTOCOL_VERSION);
             let found = sent(&log, version, (index as u64, entry));
             let expected = sent_by_0_1_4(entry);
-            if version < PROTOCOL_VERSION {
+            if !crate::frame::has_packed_lists(version) {
                 prop_assert_eq!(&found, &expected);
             }
             prop_assert_eq!(
