@@ -110,14 +110,15 @@ impl Error {
         decode_value(ValueForm::Named, response?).ok()
     }
 
-    /// Returns the fingerprint of the command that has first used the request ID, and its response.
-    pub(crate) fn first_use(&self) -> Option<(u64, Option<&[u8]>)> {
+    /// Returns the fingerprint of the command that has first used the request ID if that command is
+    /// from an earlier release, and its response.
+    pub(crate) fn first_use(&self) -> Option<(Option<u64>, Option<&[u8]>)> {
         match self.downcast_ref()? {
             Problem::RequestIdReused {
-                fingerprint,
+                older_fingerprint,
                 response,
                 ..
-            } => Some((*fingerprint, response.as_deref())),
+            } => Some((*older_fingerprint, response.as_deref())),
             _ => None,
         }
     }
@@ -284,7 +285,7 @@ pub(crate) enum Problem {
     )]
     RequestIdReused {
         shard: GroupName,
-        fingerprint: u64,
+        older_fingerprint: Option<u64>,
         response: Option<Bytes>,
     },
     #[error(

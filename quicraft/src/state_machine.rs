@@ -204,7 +204,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// but no longer writes.
     ///
     /// A field that is zero, `false`, `None` or empty has no data, and is always ignored. So is any
-    /// field in a command from a node with a lower [release](crate::NodeBuilder::release) number.
+    /// field in a command of an earlier [release](crate::NodeBuilder::release) that reaches the shard
+    /// after its switch to this one.
     fn may_ignore(field: &str) -> bool {
         let _ = field;
         false

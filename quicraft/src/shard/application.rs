@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use quicraft_storage::Checkpoint;
 use quicraft_transport::Redacted;
-use quicraft_transport::openraft_010::{CodecError, fingerprint, outline};
+use quicraft_transport::openraft_010::{CodecError, fingerprint, outline, portable_digest};
 
 use super::entry::{Response, check_complete, decode, encode_command, encode_response};
 use super::files::Files;
@@ -131,14 +131,17 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
 #[cold]
 fn ignored_data(error: CodecError) -> io::Error {
     let summary = "applying the command would lose a field; run a release of the application that \
-                   knows this command, or if the field was removed on purpose, raise the release \
-                   number or name the field in may_ignore";
+                   knows this command, or if the field was removed on purpose, name it in \
+                   may_ignore";
     io::Error::other(Redacted::new(summary, error))
 }
 
 /// A command that this release has decoded and encoded again.
 pub(super) struct Restated {
     pub(super) value: Payload,
+    /// Equal commands share this even if they have a set of an unknown type, whose order counts in
+    /// the fingerprint.
+    pub(super) digest: u64,
     pub(super) fingerprint: u64,
     pub(super) outline: u64,
 }
@@ -147,6 +150,7 @@ fn restate<S: StreamingStateMachine>(bytes: &[u8]) -> Result<Restated, CodecErro
     let command: S::Command = decode(bytes)?;
     Ok(Restated {
         value: encode_command(&command, bytes.len())?,
+        digest: portable_digest(&command)?,
         fingerprint: fingerprint(&command)?,
         outline: outline(&command)?,
     })

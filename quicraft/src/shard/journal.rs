@@ -9,7 +9,7 @@ use std::{io, mem};
 use quicraft_manager::CommandId;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Origin, Request, Response};
+use super::entry::{Fingerprint, Origin, Request, Response};
 use super::payload::Payload;
 use super::tables::{Header, Tables, encode, read_section, write_section};
 use crate::Bookmark;
@@ -41,7 +41,7 @@ struct StoredRequest(
     u128,
     u64,
     u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<Fingerprint>,
 );
 
 #[derive(Debug, Default)]
@@ -188,7 +188,7 @@ mod tests {
             let random = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
             let (client, sequence) = (index / 50 + random % 2, index / 2 + 1);
             let is_checked = index > 2_000;
-            let fingerprint = is_checked.then_some(random % 7);
+            let fingerprint = is_checked.then_some(Fingerprint::from((random % 7, random % 2)));
             let request = StoredRequest((random % 40).into(), 1, 1_500, fingerprint);
             let request = (random % 3 == 0).then_some(request);
             let origin = origin((client.into(), index - 1, sequence, sequence - 1), request);

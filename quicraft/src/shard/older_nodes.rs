@@ -90,7 +90,7 @@ impl OlderNodes<'_> {
         let Some((value, fingerprint)) = reply else {
             return Verdict::Misunderstood(node.get());
         };
-        if !restate(&value).is_ok_and(|returned| returned.fingerprint == own.fingerprint) {
+        if !restate(&value).is_ok_and(|returned| returned.digest == own.digest) {
             return Verdict::Misunderstood(node.get());
         }
         if fingerprint != own.fingerprint {

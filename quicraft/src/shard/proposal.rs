@@ -8,7 +8,7 @@ use quicraft_transport::openraft_010::{CodecError, fingerprint, had_fingerprint}
 
 use super::Shard;
 use super::client::{Outgoing, Progress};
-use super::entry::{self, Request};
+use super::entry::{self, Fingerprint, Request};
 use super::limits::HEADERS_BYTES_MAX;
 use super::payload::Payload;
 use crate::error::Problem;
@@ -92,8 +92,8 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// first time it was applied, not counting outages of the shard.
     ///
     /// A retry must have an equal command, so take times and random numbers from the
-    /// [context](crate::Context). The order of a map or a set does not count, and neither does a
-    /// field that a release has added while it has its default.
+    /// [context](crate::Context). The order of a map or a `HashSet` does not count, and neither does
+    /// a field that a release has added while it has its default.
     ///
     /// ```
     /// use quicraft::{Error, Shard, StateMachine};
@@ -133,17 +133,20 @@ impl<S: StreamingStateMachine> Shard<S> {
             settings.request_bytes_max,
         );
         let mut outgoing = self.encode(&command)?;
-        request.fingerprint = Some(fingerprint(&command).map_err(|error| self.unencodable(error))?);
+        request.fingerprint = Some(Fingerprint {
+            hash: fingerprint(&command).map_err(|error| self.unencodable(error))?,
+            author: outgoing.author,
+        });
         outgoing.request = Some(request);
         drop(command);
 
         let mut progress = Progress::NotApplied;
         match self.client.propose(&outgoing, &mut progress).await {
             Ok(response) => self.decode(&response),
-            // The shard has compared only the fingerprints, which differ if a release has added a
-            // field whose default is not empty.
+            // The shard has compared only the fingerprints, which differ if a release since the
+            // first call has added a field whose default is not empty.
             Err(error) => match error.first_use() {
-                Some((first, Some(response)))
+                Some((Some(first), Some(response)))
                     if had_fingerprint::<S::Command>(&outgoing.value, first) =>
                 {
                     self.decode(response)
@@ -198,6 +201,7 @@ impl<S: StreamingStateMachine> Shard<S> {
         match entry::encode_command(command, room) {
             Ok(value) if value.len() <= room => Ok(Outgoing {
                 value,
+                author: self.client.scope.node.host().settings.release,
                 frees_space: S::frees_space(command),
                 request: None,
                 may_be_sent_again: false,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::{FirstUse, Request, Response};
+use super::entry::{Fingerprint, FirstUse, Request, Response};
 use crate::micros::MICROS_PER_SECOND;
 
 /// The bytes that an ID counts for, apart from its response. This is about its size in memory.
@@ -57,7 +57,7 @@ pub(super) struct Requests {
 struct Remembered(
     u64,
     Response,
-    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<Fingerprint>,
 );
 
 impl Remembered {
@@ -65,7 +65,7 @@ impl Remembered {
     fn response_to(&self, request: Request) -> Response {
         let Self(_expires, response, first) = self;
         match (*first, request.fingerprint) {
-            (Some(fingerprint), Some(later)) if fingerprint != later => {
+            (Some(fingerprint), Some(later)) if fingerprint.hash != later.hash => {
                 let response = response.value().cloned();
                 Response::Reused(Box::new(FirstUse {
                     fingerprint,

@@ -13,6 +13,7 @@ use super::entry::Types;
 use super::queries::Subscriber;
 use super::session::Session;
 use super::state::{Published, ShardMachine};
+use super::timers::ReadMarker;
 use super::waiters::Waiters;
 use crate::Error;
 
@@ -29,6 +30,7 @@ pub(crate) struct Replica {
     pub(super) log: Arc<dyn LogSizes>,
     pub(crate) published: Arc<Published>,
     pub(crate) waiters: Arc<Waiters>,
+    pub(super) read_marker: ReadMarker,
     /// The task that does the replica's background work, and reports a failure.
     pub(crate) _task: AbortOnDropHandle<()>,
     /// The periodic check of the files of a durable state.

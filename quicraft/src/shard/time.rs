@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
 use quicraft_transport::GroupId;
+use tokio::time::Instant;
 
 use super::entry::{Command, Format, Parts, Stamp, Time};
 use super::pace::{Reading, SLEW};
@@ -42,9 +43,10 @@ fn micros_in(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Estimates the current time of a shard on any of its replicas, from the `latest` entry and a
-/// `reading` of this node's clock. If the two disagree, the later time counts.
-pub(super) fn estimate(latest: &Latest, reading: ClockReading) -> u64 {
+/// Estimates the time that a shard had at a recent `instant` on any of its replicas, from the `latest`
+/// entry and a new `reading` of this node's clock. If the two disagree, the later time counts.
+pub(super) fn estimate(latest: &Latest, reading: ClockReading, instant: Instant) -> u64 {
+    let age = micros_in(instant.elapsed());
     let elapsed = micros_in(latest.at.elapsed());
     let counted = latest.header.time.saturating_add(elapsed);
     // The leader may know that a majority agrees, even if this node does not.
@@ -52,7 +54,8 @@ pub(super) fn estimate(latest: &Latest, reading: ClockReading) -> u64 {
         is_agreed: true,
         ..convert(reading)
     };
-    counted.max(latest.header.current_pace().advance(reading).time)
+    let current = counted.max(latest.header.current_pace().advance(reading).time);
+    current.saturating_sub(age)
 }
 
 /// Stamps the commands of one replica.

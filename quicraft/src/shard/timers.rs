@@ -4,14 +4,17 @@
 //! Timers fire while any entry is applied, if the entry's time has reached them. An extra entry is
 //! therefore harmless, and a leader needs to know nothing about its predecessor's attempts.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
 use openraft::ReadPolicy;
 use quicraft_manager::{Group, Meta, RaftManager, RequestError};
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::{Response, Types};
 use super::limits::TIMEOUT;
@@ -32,46 +35,104 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// leader fires a timer sooner than this, so that reads rarely have to commit an entry.
 const OVERDUE_MAX: u64 = 10_000;
 
+/// A marker that the local replica has applied.
+#[derive(Clone, Copy, Debug)]
+struct Marker {
+    proposed_at: Instant,
+    /// The shard's time at the marker.
+    time: u64,
+}
+
+impl Marker {
+    async fn commit(
+        group: &Group<Types, ShardMachine>,
+        deadline: Instant,
+    ) -> Result<Self, RequestError> {
+        let proposed_at = Instant::now();
+        let proposed = commit_marker(group, Active::NONE, deadline).await?;
+        group.read(ReadPolicy::ReadIndex, deadline).await?;
+        // The fencing token of a shard that has a time is that time.
+        let time = match proposed.response {
+            Response::Token(time) => time,
+            _ => 0,
+        };
+        Ok(Self { proposed_at, time })
+    }
+}
+
+/// A marker in flight, which resolves to `None` if it fails.
+type PendingMarker = Shared<BoxFuture<'static, Option<Marker>>>;
+
+/// The latest marker that the reads of a replica have asked for.
+#[derive(Debug, Default)]
+pub(super) struct ReadMarker(Mutex<Option<PendingMarker>>);
+
 impl Replica {
-    /// Fires the timers that are overdue, and waits until this replica reflects that. A linearizable
-    /// read calls this once the replica has caught up.
-    pub(super) async fn fire_overdue_timers(&self, deadline: Instant) -> Result<(), RequestError> {
-        if !self.may_have_overdue_timer() {
+    /// Fires the timers that were overdue when a linearizable read `began`, and waits until this
+    /// replica reflects that. The read calls this once the replica has caught up.
+    pub(super) async fn fire_overdue_timers(
+        &self,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        if !self.may_have_overdue_timer(began) {
             return Ok(());
         }
         // Boxed to keep the future of every other read small.
-        self.commit_until_fired(deadline).boxed().await
+        self.commit_until_fired(began, deadline).boxed().await
     }
 
     fn next_timer(&self) -> Option<u64> {
         *self.published.due.borrow()
     }
 
-    fn may_have_overdue_timer(&self) -> bool {
+    fn may_have_overdue_timer(&self, began: Instant) -> bool {
         let Some(due) = self.next_timer() else {
             return false;
         };
         let latest = self.published.latest();
-        let is_overdue = |reading| due.saturating_add(OVERDUE_MAX) < estimate(&latest, reading);
+        let is_overdue =
+            |reading| due.saturating_add(OVERDUE_MAX) < estimate(&latest, reading, began);
         // A node that has just started may not know the time yet.
         latest.header.has_time() && self.manager.clock().read().is_none_or(is_overdue)
     }
 
-    /// Commits markers until one of them leaves no timer due. Only the leader's stamp has the
-    /// shard's exact time, so this does not rely on the estimate.
-    async fn commit_until_fired(&self, deadline: Instant) -> Result<(), RequestError> {
+    /// Waits for markers until no timer is left that was overdue when the read `began`.
+    async fn commit_until_fired(
+        &self,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         loop {
-            let marker = commit_marker(&self.group, Active::NONE, deadline).await?;
-            self.group.read(ReadPolicy::ReadIndex, deadline).await?;
-            // The fencing token of a shard that has a time is that time.
-            let has_backlog = matches!(
-                (self.next_timer(), marker.response),
-                (Some(due), Response::Token(time)) if due < time
-            );
-            if !has_backlog {
+            let marker = match timeout_at(deadline, self.shared_marker()).await {
+                Ok(Some(marker)) => marker,
+                // The shared marker has its own deadline, so its error would not fit this read.
+                Ok(None) | Err(_) => Marker::commit(&self.group, deadline).await?,
+            };
+            // Only the leader's stamp has the shard's exact time, so it overrules the estimate.
+            let has_backlog = self.next_timer().is_some_and(|due| due < marker.time);
+            let is_proven = marker.proposed_at >= began && !has_backlog;
+            if is_proven || !self.may_have_overdue_timer(began) {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns the marker that is in flight, or starts one. It runs in its own task, so that it does
+    /// not depend on any caller.
+    fn shared_marker(&self) -> PendingMarker {
+        let ReadMarker(latest) = &self.read_marker;
+        let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pending) = latest.as_ref().filter(|marker| marker.peek().is_none()) {
+            return pending.clone();
+        }
+
+        let group = self.group.clone();
+        let commit = async move { Marker::commit(&group, Instant::now() + TIMEOUT).await.ok() };
+        let runtime = self.manager.transport().runtime();
+        let task = AbortOnDropHandle::new(runtime.spawn(commit.boxed()));
+        let pending = task.map(|result| result.ok().flatten()).boxed().shared();
+        latest.insert(pending).clone()
     }
 }
 

@@ -1,9 +1,11 @@
 //! Commands during an upgrade to a release that adds fields and variants to them.
 
+use std::collections::HashSet;
+
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::time::timeout;
 
 use crate::{PATIENCE, assert_error, eventually};
@@ -189,15 +191,57 @@ async fn older_node_stops_at_ignored_data_if_the_release_number_was_not_raised()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_that_has_removed_a_field_replays_the_commands_that_use_it() {
-    let mut cluster = TestCluster::start(1, release::<Owned, 1>).await.unwrap();
-    shard(cluster.node(1))
-        .propose(owned(Some(7)))
-        .await
-        .unwrap();
-    cluster.kill(1).await.unwrap();
+async fn upgraded_node_stops_at_a_removed_field_that_older_nodes_still_apply() {
+    let mut cluster = TestCluster::start(3, release::<Owned, 1>).await.unwrap();
     cluster.reconfigure(release::<Old, 2>);
     cluster.restart(1).await.unwrap();
-    assert_eq!(shard(cluster.node(1)).propose(old()).await.unwrap(), 2);
+    let older = shard::<Owned>(cluster.node(2));
+    assert_eq!(older.propose(owned(None)).await.unwrap(), 1);
+    let upgraded = shard::<Old>(cluster.node(1));
+    assert_eq!(upgraded.read(|count| count.commands).await.unwrap(), 1);
+
+    assert_eq!(older.propose(owned(Some(7))).await.unwrap(), 2);
+    let error = timeout(PATIENCE, cluster.node(1).failed()).await.unwrap();
+    assert_error(&error, ErrorKind::ShardFailed, "may_ignore");
+    cluster.reconfigure(release::<Owned, 2>);
+    cluster.restart(1).await.unwrap();
+    let repaired = shard::<Owned>(cluster.node(1));
+    assert_eq!(repaired.read(|count| count.commands).await.unwrap(), 2);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn field_can_be_removed_once_a_release_has_stopped_sending_it() {
+    let mut cluster = TestCluster::start(3, release::<Owned, 1>).await.unwrap();
+    let first = shard(cluster.node(1)).propose(owned(Some(7))).await;
+    assert_eq!(first.unwrap(), 1);
+    cluster.upgrade(release::<Owned, 2>).await.unwrap();
+
+    cluster.reconfigure(release::<Old, 3>);
+    for id in 1..=2 {
+        cluster.kill(id).await.unwrap();
+        cluster.restart(id).await.unwrap();
+        shard(cluster.node(3)).propose(owned(None)).await.unwrap();
+        let upgraded = shard::<Old>(cluster.node(id));
+        assert_eq!(upgraded.read(|count| count.commands).await.unwrap(), 1 + id);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+/// A set that a fingerprint takes for a list, and whose order differs in each copy.
+#[derive(Serialize, Deserialize)]
+struct Bag(#[serde(serialize_with = "serialize_elements")] HashSet<u8>);
+
+fn serialize_elements<S: Serializer>(set: &HashSet<u8>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(set.iter().copied())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn set_of_an_unknown_type_is_not_refused_during_an_upgrade() {
+    let mut cluster = TestCluster::start(2, release::<Bag, 1>).await.unwrap();
+    cluster.reconfigure(release::<Bag, 2>);
+    cluster.restart(1).await.unwrap();
+    let bag = Bag((0..20).collect());
+    assert_eq!(shard(cluster.node(1)).propose(bag).await.unwrap(), 1);
     cluster.shutdown().await.unwrap();
 }

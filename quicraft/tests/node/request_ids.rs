@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{Error, ErrorKind, Node, NodeBuilder, StateMachine};
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeSeq as _;
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::time::{Instant, sleep};
 
 use crate::{PATIENCE, assert_error, cluster, count, counters, leader, shard, transfer};
@@ -80,6 +81,80 @@ async fn id_is_refused_for_another_command_but_not_for_another_order_of_a_map() 
         assert_eq!(error.first_response(), Some(1_u64));
         assert_eq!(shard.read(|state| state.0).await.unwrap(), 1);
     }
+    cluster.shutdown().await.unwrap();
+}
+
+const fn yes() -> bool {
+    true
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Order {
+    #[serde(default = "yes")]
+    notify: bool,
+    limit: Option<u64>,
+    urgent: Option<bool>,
+    note: Option<String>,
+    #[serde(serialize_with = "serialize_by_hand")]
+    route: Vec<u8>,
+    sets: Vec<HashSet<u8>>,
+}
+
+fn serialize_by_hand<S: Serializer>(stops: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    let mut sequence = serializer.serialize_seq(Some(stops.len()))?;
+    for stop in stops {
+        sequence.serialize_element(stop)?;
+    }
+    sequence.end()
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Orders(u64);
+
+impl StateMachine for Orders {
+    type Command = Order;
+    type Response = u64;
+
+    fn apply(&mut self, _: Order) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn id_is_refused_for_a_command_that_differs_only_in_a_default_an_option_or_an_order() {
+    let orders = |node: NodeBuilder| node.shards::<Orders>("orders", 1).release(1);
+    let cluster = TestCluster::start(1, orders).await.unwrap();
+    let shard = cluster
+        .node(1)
+        .shards::<Orders>("orders")
+        .unwrap()
+        .for_key("");
+    let first = Order {
+        notify: false,
+        limit: None,
+        urgent: None,
+        note: None,
+        route: vec![1, 2],
+        sets: vec![HashSet::from([1]), HashSet::from([2])],
+    };
+    assert_eq!(shard.propose_once("id", first.clone()).await.unwrap(), 1);
+
+    let changes: [fn(&mut Order); 6] = [
+        |order| order.notify = true,
+        |order| order.limit = Some(0),
+        |order| order.urgent = Some(false),
+        |order| order.note = Some(String::new()),
+        |order| order.route.reverse(),
+        |order| order.sets.reverse(),
+    ];
+    for change in changes {
+        let mut other = first.clone();
+        change(&mut other);
+        let error = shard.propose_once("id", other).await.unwrap_err();
+        assert_error(&error, ErrorKind::RequestIdReused, "orders/0");
+    }
+    assert_eq!(shard.propose_once("id", first).await.unwrap(), 1);
     cluster.shutdown().await.unwrap();
 }
 

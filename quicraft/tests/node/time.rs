@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::try_join_all;
 use quicraft::certs::WallClock;
 use quicraft::testing::TestCluster;
 use quicraft::{Context, ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};
@@ -218,6 +219,49 @@ async fn reads_commit_nothing_while_no_timer_is_due() {
     // Comparisons and elections commit a few entries too.
     let (_, after) = holder.read_local(0, |_| ()).await.unwrap();
     assert!(after - before < rounds / 2, "{before} to {after}");
+    cluster.shutdown().await.unwrap();
+}
+
+/// A timer that is due every millisecond, but takes so long that it is always overdue.
+#[derive(Default, Serialize, Deserialize)]
+struct SlowTicks(Option<SystemTime>);
+
+impl StateMachine for SlowTicks {
+    /// Whether the timer runs.
+    type Command = bool;
+    type Response = ();
+
+    fn apply_with_context(&mut self, is_running: bool, context: &Context) {
+        self.0 = is_running.then(|| context.time());
+    }
+
+    fn next_timer(&self) -> Option<SystemTime> {
+        self.0
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this stands for a slow commit")]
+    fn on_timer(&mut self, context: &Context) {
+        std::thread::sleep(Duration::from_millis(20));
+        self.0 = Some(context.time() + Duration::from_millis(1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_reads_share_the_markers_that_fire_their_timers() {
+    let declare = |node: NodeBuilder| node.shards::<SlowTicks>("ticks", 1);
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let shards = cluster.node(1).shards::<SlowTicks>("ticks").unwrap();
+    let shard = shards.for_key("").with_timeout(PATIENCE);
+    shard.propose(true).await.unwrap();
+
+    let readers = 1_000;
+    let (_, before) = shard.read_local(0, |_| ()).await.unwrap();
+    let reads = (0..readers).map(|_| shard.read(|_| ()));
+    try_join_all(reads).await.unwrap();
+    // The leader commits up to 50 markers per second itself.
+    let (_, after) = shard.read_local(0, |_| ()).await.unwrap();
+    assert!(after - before < readers / 2, "{before} to {after}");
+    shard.propose(false).await.unwrap();
     cluster.shutdown().await.unwrap();
 }
 

@@ -133,7 +133,7 @@ pub(crate) struct Parts<'a> {
     /// A proposer sets the format that the cluster has switched to, because the leader may not know
     /// of that switch yet.
     pub(crate) format: Format,
-    /// The release that the proposing node runs, which has encoded the value. Only format 4 stores it.
+    /// The release that has encoded the value. Only format 4 stores it.
     pub(crate) author: Option<u64>,
     pub(crate) stamp: Stamp,
     pub(crate) value: &'a [u8],
@@ -172,7 +172,7 @@ impl Parts<'_> {
     }
 
     fn fingerprint(&self) -> Option<u64> {
-        self.origin.request?.fingerprint
+        Some(self.origin.request?.fingerprint?.hash)
     }
 
     /// Returns the version of the layout.
@@ -227,8 +227,30 @@ pub(crate) struct Request {
     /// This ID is refused if the shard's table of IDs has reached this size in bytes. See
     /// [`Stamp::ids_max`].
     pub(crate) bytes_max: u64,
-    /// A hash of the command, which equal commands share. Only format 4 stores it.
-    pub(crate) fingerprint: Option<u64>,
+    /// Only format 4 stores this.
+    pub(crate) fingerprint: Option<Fingerprint>,
+}
+
+/// Identifies the command of a [`Request`]. It is stored as a tuple, without field names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct Fingerprint {
+    /// A hash of the command, which equal commands share.
+    pub(crate) hash: u64,
+    /// The [author](Parts::author) of the command's entry.
+    pub(crate) author: u64,
+}
+
+impl From<(u64, u64)> for Fingerprint {
+    fn from((hash, author): (u64, u64)) -> Self {
+        Self { hash, author }
+    }
+}
+
+impl From<Fingerprint> for (u64, u64) {
+    fn from(fingerprint: Fingerprint) -> Self {
+        (fingerprint.hash, fingerprint.author)
+    }
 }
 
 impl Request {
@@ -430,7 +452,10 @@ impl Command {
             author = Some(take(rest)?);
         }
         if has_flag(HAS_FINGERPRINT) {
-            request.as_mut()?.fingerprint = Some(u64::from_be_bytes(take(rest)?));
+            request.as_mut()?.fingerprint = Some(Fingerprint {
+                hash: u64::from_be_bytes(take(rest)?),
+                author: author?,
+            });
         }
 
         let origin = Origin {
@@ -556,7 +581,7 @@ impl Response {
 /// The command that has first used a request ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FirstUse {
-    pub(crate) fingerprint: u64,
+    pub(crate) fingerprint: Fingerprint,
     /// The encoded response, unless it could not be encoded.
     pub(crate) response: Option<Payload>,
 }
@@ -695,7 +720,7 @@ mod tests {
     #[test]
     fn only_format_4_stores_the_author_the_fingerprint_and_the_service() {
         let request = Request {
-            fingerprint: Some(9),
+            fingerprint: Some(Fingerprint { hash: 9, author: 7 }),
             ..Request::ALWAYS_REFUSED
         };
         let marker = Command::marker(0, Format::Checked);
@@ -728,7 +753,7 @@ mod tests {
                 },
                 oldest: 0,
                 request: Some(Request {
-                    fingerprint: Some(u64::MAX),
+                    fingerprint: Some(Fingerprint::from((u64::MAX, u64::MAX))),
                     ..Request::new(b"", Duration::MAX, u64::MAX)
                 }),
             },

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use quicraft_manager::CommandId;
 use serde::{Deserialize, Serialize};
 
-use super::super::entry::{Request, Stamp, Time, decode, encode_response};
+use super::super::entry::{Fingerprint, Request, Stamp, Time, decode, encode_response};
 use super::super::pace::Reading;
 use super::*;
 use crate::micros::time_of;
@@ -414,8 +414,8 @@ impl<'a> Checked<'a> {
         parts.author = Some(self.author);
         parts.stamp.is_serving = self.is_serving;
         parts.stamp.ids_max = Some(u64::MAX);
-        parts.origin.request = self.fingerprint.map(|fingerprint| Request {
-            fingerprint: Some(fingerprint),
+        parts.origin.request = self.fingerprint.map(|hash| Request {
+            fingerprint: Some(Fingerprint::from((hash, self.author))),
             ..Request::new(b"id", Duration::from_secs(1), u64::MAX)
         });
         state.apply(self.time, Command::new(parts))
@@ -520,12 +520,18 @@ fn ignored_data_stops_a_shard_unless_its_field_was_removed_on_purpose() {
         entry.apply_to(&mut state)
     };
     let strict = || empty_of::<Notes<false>>(2);
-    for author in [2, 3] {
+    for author in [1, 2, 3] {
         let error = apply(strict(), Some(7), author, Format::Checked).unwrap_err();
         assert!(error.to_string().contains("may_ignore"), "{error}");
         apply(strict(), None, author, Format::Checked).unwrap();
         apply(strict(), Some(7), author, Format::Paced).unwrap();
     }
-    apply(strict(), Some(7), 1, Format::Checked).unwrap();
+    for (marker, author, is_ignored) in [(1, 0, false), (2, 1, true), (2, 2, false)] {
+        let mut state = strict();
+        let marker = Command::marker(marker, Format::Checked);
+        state.apply(1, marker).unwrap();
+        let applied = apply(state, Some(7), author, Format::Checked);
+        assert_eq!(applied.is_ok(), is_ignored);
+    }
     apply(empty_of::<Notes<true>>(2), Some(7), 2, Format::Checked).unwrap();
 }

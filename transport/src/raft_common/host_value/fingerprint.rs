@@ -15,7 +15,6 @@ use serde::de::value::Error;
 use serde::ser::{self, Serialize};
 use siphasher::sip::SipHasher13;
 
-use super::digest::is_ordered;
 use super::encoding::Encoding;
 use super::named::{ShapeError, read_lengths, skip_value, take};
 use super::{ValueForm, decode_value};
@@ -29,9 +28,9 @@ const DEFAULTS_MAX: usize = 8;
 
 /// Returns a hash that equal values have in every process and in every release.
 ///
-/// The order of the elements counts only in tuples, slices and the lists of the standard library.
-/// A field that is zero, `false`, `None` or empty counts as absent. The hash has 64 bits and a fixed
-/// key, so it detects mistakes but does not resist an attacker.
+/// The order of the elements counts, except in a map, a `HashSet`, a `BTreeSet` or a `BinaryHeap`.
+/// A field that is zero, `false`, `None` or empty counts as absent, but `Some` never does. The hash
+/// has 64 bits and a fixed key, so it detects mistakes but does not resist an attacker.
 ///
 /// `value` must have been encoded or decoded before, which limits its depth.
 ///
@@ -147,6 +146,14 @@ fn hash_words(words: [u64; 4]) -> u64 {
 /// fields of a flattened struct and the tag of an enum as `str`, whereas data is held in a `String`.
 fn is_name<T: ?Sized>() -> bool {
     type_name::<T>() == "str"
+}
+
+/// Returns whether the order of the collection `C` is known not to matter. Any other collection counts
+/// as a list, because a refused retry is visible, whereas a dropped command is not.
+fn is_set<C>() -> bool {
+    let sets = ["::HashSet", "::BTreeSet", "::BinaryHeap"];
+    let path = type_name::<C>().split('<').next().unwrap_or_default();
+    !path.contains('[') && sets.iter().any(|name| path.ends_with(name))
 }
 
 /// The kind of a value. The width of a number does not count, so that a release may change it.
@@ -477,15 +484,11 @@ impl<'a> ser::Serializer for Walk<'a> {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, Error> {
-        Ok(self.parts(Kind::Set, "", None))
+        Ok(self.parts(Kind::List, "", None))
     }
 
     fn collect_seq<C: IntoIterator<Item: Serialize>>(self, elements: C) -> Result<Summary, Error> {
-        let kind = if is_ordered::<C>() {
-            Kind::List
-        } else {
-            Kind::Set
-        };
+        let kind = if is_set::<C>() { Kind::Set } else { Kind::List };
         let mut parts = self.parts(kind, "", None);
         for element in elements {
             parts.add(&element)?;
