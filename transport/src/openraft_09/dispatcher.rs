@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
 use openraft09::error::{Fatal, RaftError};
 use openraft09::{NodeId, Raft, RaftTypeConfig, Snapshot};
 use tokio::io::AsyncRead;
 
+use super::restart;
 use super::wire::{
     AppendRange, AppendReply, Ids, SnapshotHead, SnapshotOfferRequest, VoteReply, VoteRequestBody,
     decode_append, method,
@@ -39,6 +40,11 @@ use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, Tran
 ///
 /// Once the registration is dropped, the group receives nothing more from its peers. It still sends
 /// until `raft` is shut down.
+///
+/// If the log of `raft` is empty although this node has stored entries of the group before, `raft` is
+/// shut down before it can vote, and the reason is logged at `error`. See
+/// [`TransportHandle::forget_log`]. If `raft` has resumed leading after a restart, it steps down,
+/// because its reads could miss acknowledged writes.
 ///
 /// Incoming snapshots are written to a sink created by `snapshots`. The state machine's
 /// `begin_receiving_snapshot` is only called if `snapshots` is a
@@ -87,6 +93,8 @@ where
 pub struct RaftService<C: RaftTypeConfig, S: SnapshotIo> {
     raft: Raft<C>,
     dispatcher: Arc<Dispatcher<Ids<C::NodeId>, S>>,
+    /// Completes once `raft` may vote, or has been shut down.
+    checked: Shared<BoxFuture<'static, ()>>,
 }
 
 impl<C, S> RaftService<C, S>
@@ -119,7 +127,11 @@ where
     ) -> Self {
         let id = raft.metrics().borrow().id.clone();
         let dispatcher = Arc::new(Dispatcher::new(handle, group, &id, snapshots, ids));
-        Self { raft, dispatcher }
+        Self {
+            checked: restart::check(handle, group, &raft),
+            raft,
+            dispatcher,
+        }
     }
 
     async fn handle_call(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
@@ -149,6 +161,7 @@ where
     async fn vote(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = VoteRequestBody::decode(body).map_err(undecodable)?;
         self.dispatcher.check_origin(context, &request.vote)?;
+        self.checked.clone().await;
         let response = self.raft.vote(request).await.map_err(stopped)?;
         encode(&VoteReply::from(response)).map_err(internal)
     }
@@ -268,6 +281,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> Clone for RaftService<C, S> {
         Self {
             raft: self.raft.clone(),
             dispatcher: Arc::clone(&self.dispatcher),
+            checked: self.checked.clone(),
         }
     }
 }

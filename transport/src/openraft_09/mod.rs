@@ -58,6 +58,7 @@ mod errors;
 mod factory;
 mod machine_snapshots;
 mod network;
+mod restart;
 mod wire;
 
 pub use openraft09 as openraft;

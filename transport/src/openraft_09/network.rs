@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::appends::{Appends, Unanswered};
 use super::errors::{Failure, SnapshotFailure, rpc_error, snapshot_error};
+use super::restart::is_resumed;
 use super::wire::{
     AppendRange, AppendReply, Ids, SnapshotHead, Vote, VoteReply, VoteRequestBody, encode_head,
     method,
@@ -250,6 +251,10 @@ where
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failure<C>> {
         self.refresh();
+        if is_resumed(&self.client.handle, self.client.ends.route.group, &rpc.vote) {
+            let text = "this node has restarted, and must win an election before it leads again";
+            return Err(Unreachable::new(&std::io::Error::other(text)).into());
+        }
         if rpc.entries.is_empty() {
             self.heartbeat(&rpc, option.soft_ttl())
                 .await

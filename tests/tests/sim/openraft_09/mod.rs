@@ -2,6 +2,7 @@
 
 mod faults;
 mod large_entries;
+mod restarts;
 mod slow;
 mod snapshots;
 mod versions;
