@@ -250,9 +250,11 @@ pub(crate) fn record(
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let patience = half.min(cluster.config().step_timeout);
         let is_offer = matches!(command, ReleaseCommand::Offer(_));
-        if is_offer && state.release.is_some_and(|release| release.is_held) {
+        let is_held = state.release.is_some_and(|release| release.is_held);
+        if is_offer && is_held {
             return Ok(());
         }
+        let changes_hold = is_held || matches!(command, ReleaseCommand::Hold);
 
         let (release, patience) = match command {
             ReleaseCommand::Hold => (0, patience),
@@ -280,7 +282,7 @@ pub(crate) fn record(
                     cluster.record(switch, deadline).await?;
                 }
                 Ok(_) => {}
-                Err(error) if is_new_release || is_offer => return Err(error),
+                Err(error) if is_new_release || !changes_hold => return Err(error),
                 // Only log the error, so that an operator can end a hold while a node is down.
                 Err(error) => tracing::warn!(
                     target: "quicraft::cluster", node = cluster.me(), %error,
