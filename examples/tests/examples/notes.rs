@@ -13,7 +13,7 @@ async fn node_keeps_its_files_and_probes_when_clients_use_up_its_descriptors() {
         stop_node 1
         (ulimit -n 256; exec notes $(cat node-1/arguments) --admin-http 127.0.0.1:8051) 2>> node-1/log &
         node=$! clients=127.0.0.1:8001
-        wait_ready 1
+        retry curl -s --fail -o /dev/null http://127.0.0.1:8051/readyz
         set +x
         for _ in $(seq 280); do exec {idle}<> /dev/tcp/${clients/://}; done
         set -x

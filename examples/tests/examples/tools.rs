@@ -201,9 +201,10 @@ async fn status_shows_a_panic_and_does_not_blame_a_restarting_node() {
         "{text}"
     );
     assert!(
-        text.contains("the name < is invalid") && !text.contains("LogId"),
+        text.contains("it panicked (the node's log has the details)") && !text.contains("LogId"),
         "{text}"
     );
+    assert!(!text.contains("the name < is invalid"), "{text}");
     assert!(
         text.contains(&format!("Node {stopped} has shut down")) && !text.contains("quicraft rep"),
         "{text}"
