@@ -224,7 +224,7 @@ impl Client {
                 "request {number} got {first:?}, and then {second:?}"
             ));
         }
-        if number % 3 == 0 {
+        if number.is_multiple_of(3) {
             self.reuse_id(number, &first, &mut rng).await;
         }
         let has_fired = move |it: &Ledger| it.timers.get(&number).is_some_and(|it| it.fired > 0);

@@ -222,7 +222,7 @@ proptest! {
             let version = version.min(PROTOCOL_VERSION);
             let found = sent(&log, version, (index as u64, entry));
             let expected = sent_by_0_1_4(entry);
-            if !crate::frame::has_packed_lists(version) {
+            if !has_packed_lists(version) {
                 prop_assert_eq!(&found, &expected);
             }
             prop_assert_eq!(
