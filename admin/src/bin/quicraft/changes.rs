@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use quicraft_admin::overview::Overview;
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::Zone;
+use quicraft_transport::frame::PROTOCOL_VERSION;
 use reqwest::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -263,7 +264,18 @@ pub(crate) async fn switch_release(session: &Session, action: Upgrade) -> Result
 
     let active = &switched["active"];
     let text = match action {
-        Upgrade::Activate => format!("Release {active} is active."),
+        Upgrade::Activate => {
+            let protocol = session.overview().await?.active_protocol;
+            let advice = if protocol < Some(PROTOCOL_VERSION) {
+                format!(
+                    " The cluster has not switched to protocol version {PROTOCOL_VERSION}. Repeat \
+                     this command once all nodes are up, and use this version of Quicraft."
+                )
+            } else {
+                String::new()
+            };
+            format!("Release {active} is active.{advice}")
+        }
         Upgrade::Hold => format!(
             "Release {active} is active, and stays active until you run `quicraft upgrade activate`."
         ),
