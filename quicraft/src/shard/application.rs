@@ -144,6 +144,8 @@ pub(super) struct Restated {
     pub(super) digest: u64,
     pub(super) fingerprint: u64,
     pub(super) outline: u64,
+    /// Whether the release has a field for all data in the original bytes.
+    pub(super) is_complete: bool,
 }
 
 fn restate<S: StreamingStateMachine>(bytes: &[u8]) -> Result<Restated, CodecError> {
@@ -153,6 +155,7 @@ fn restate<S: StreamingStateMachine>(bytes: &[u8]) -> Result<Restated, CodecErro
         digest: portable_digest(&command)?,
         fingerprint: fingerprint(&command)?,
         outline: outline(&command)?,
+        is_complete: check_complete(bytes, &command, S::may_ignore).is_ok(),
     })
 }
 

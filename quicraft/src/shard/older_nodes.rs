@@ -90,10 +90,15 @@ impl OlderNodes<'_> {
         let Some((value, fingerprint)) = reply else {
             return Verdict::Misunderstood(node.get());
         };
-        if !restate(&value).is_ok_and(|returned| returned.digest == own.digest) {
+        let Ok(returned) = restate(&value) else {
+            return Verdict::Misunderstood(node.get());
+        };
+        // The digest cannot tell an empty field from a skipped one, but the outline can.
+        if returned.digest != own.digest || returned.outline != own.outline {
             return Verdict::Misunderstood(node.get());
         }
-        if fingerprint != own.fingerprint {
+        // The older node may have filled in a field that this release has removed, and would refuse.
+        if fingerprint != own.fingerprint && returned.is_complete {
             return Verdict::Reduced(value, fingerprint);
         }
         self.active.record_understood(name, own.outline);

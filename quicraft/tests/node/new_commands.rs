@@ -245,3 +245,60 @@ async fn set_of_an_unknown_type_is_not_refused_during_an_upgrade() {
     assert_eq!(shard(cluster.node(1)).propose(bag).await.unwrap(), 1);
     cluster.shutdown().await.unwrap();
 }
+
+/// A command whose added field is written only if it is `false`.
+#[derive(Serialize, Deserialize)]
+enum Published {
+    Put {
+        text: String,
+        #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+        is_public: bool,
+    },
+}
+
+const fn yes() -> bool {
+    true
+}
+
+fn published(is_public: bool) -> Published {
+    let text = "a".into();
+    Published::Put { text, is_public }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_value_is_not_mistaken_for_a_default_that_is_skipped() {
+    let mut cluster = TestCluster::start(2, release::<Old, 1>).await.unwrap();
+    cluster.reconfigure(release::<Published, 2>);
+    cluster.restart(1).await.unwrap();
+    let upgraded = shard(cluster.node(1));
+    let first = upgraded.propose_once("id", published(true)).await;
+    assert_eq!(first.unwrap(), 1);
+    let error = upgraded.propose(published(false)).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "node 2");
+
+    cluster.restart(2).await.unwrap();
+    eventually(|| cluster.node(1).active_release() == 2).await;
+    let reuse = upgraded.propose_once("id", published(false)).await;
+    assert_eq!(reuse.unwrap_err().kind(), ErrorKind::RequestIdReused);
+    cluster.shutdown().await.unwrap();
+}
+
+#[derive(Serialize, Deserialize)]
+enum Flagged {
+    Put {
+        text: String,
+        #[serde(default = "yes")]
+        flag: bool,
+    },
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn default_of_a_removed_field_does_not_stop_the_upgraded_node() {
+    let mut cluster = TestCluster::start(2, release::<Flagged, 1>).await.unwrap();
+    cluster.reconfigure(release::<Old, 2>);
+    cluster.restart(1).await.unwrap();
+    let upgraded = shard(cluster.node(1));
+    assert_eq!(upgraded.propose(old()).await.unwrap(), 1);
+    assert_eq!(upgraded.read(|count| count.commands).await.unwrap(), 1);
+    cluster.shutdown().await.unwrap();
+}

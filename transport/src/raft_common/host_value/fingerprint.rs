@@ -29,7 +29,7 @@ const DEFAULTS_MAX: usize = 8;
 /// Returns a hash that equal values have in every process and in every release.
 ///
 /// The order of the elements counts, except in a map, a `HashSet`, a `BTreeSet` or a `BinaryHeap`.
-/// A field that is zero, `false`, `None` or empty counts as absent, but `Some` never does. The hash
+/// A field that is `None` counts as absent, because that is how serde decodes an absent one. The hash
 /// has 64 bits and a fixed key, so it detects mistakes but does not resist an attacker.
 ///
 /// `value` must have been encoded or decoded before, which limits its depth.
@@ -233,7 +233,7 @@ impl Summary {
 /// The parts of its type that a value uses.
 #[derive(Default)]
 struct Notes {
-    /// The hashes of the names of the fields with data, in the order of their first use.
+    /// The hashes of the names of the fields that are not `None`, in the order of their first use.
     names: Vec<u64>,
     /// A hash of each variant, and of each struct with the names of its fields and whether they
     /// have data.
@@ -325,17 +325,18 @@ impl Parts<'_> {
 
     fn add_field(&mut self, value: Summary, is_tag: bool) {
         let name = self.key.word;
+        let is_present = !matches!(value.kind, Kind::Nothing);
         if let Some(notes) = self.walk.notes {
             let tag = if is_tag { value.word } else { 0 };
             let shape = hash_words([name, value.has_data.into(), tag, 0]);
             self.shape = self.shape.wrapping_add(shape);
 
             let names = &mut notes.borrow_mut().names;
-            if value.has_data && names.len() < NAMES_MAX && !names.contains(&name) {
+            if is_present && names.len() < NAMES_MAX && !names.contains(&name) {
                 names.push(name);
             }
         }
-        if value.has_data && !self.walk.omitted.contains(&name) {
+        if is_present && !self.walk.omitted.contains(&name) {
             self.add_summary(value);
         }
     }

@@ -123,6 +123,31 @@ fn different_values_have_different_fingerprints() {
 }
 
 #[test]
+fn empty_field_differs_from_an_absent_one_unless_that_is_its_default() {
+    #[derive(Serialize, Deserialize)]
+    struct Flagged<T> {
+        text: String,
+        #[serde(default)]
+        flag: T,
+    }
+
+    let flagged = |flag| Flagged {
+        text: "a".into(),
+        flag,
+    };
+    let values = [json!(null), json!(0), json!(false), json!(""), json!([])];
+    let prints = values.map(|flag| print(&flagged(flag)));
+    assert_eq!(HashSet::from(prints).len(), prints.len());
+
+    let unset = Flagged {
+        text: "a".into(),
+        flag: false,
+    };
+    assert_ne!(print(&unset), print(&old()));
+    assert!(repeats(&unset, &old()));
+}
+
+#[test]
 fn added_fields_count_only_if_they_differ_from_their_defaults() {
     let empty = New {
         retries: 0,
