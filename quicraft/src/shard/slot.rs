@@ -11,9 +11,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
 use super::queries::Subscriber;
+use super::read_marker::ReadMarker;
 use super::session::Session;
 use super::state::{Published, ShardMachine};
-use super::timers::ReadMarker;
 use super::waiters::Waiters;
 use crate::Error;
 

@@ -4,21 +4,18 @@
 //! Timers fire while any entry is applied, if the entry's time has reached them. An extra entry is
 //! therefore harmless, and a leader needs to know nothing about its predecessor's attempts.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared};
-use openraft::ReadPolicy;
 use quicraft_manager::{Group, Meta, RaftManager, RequestError};
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
 
-use super::entry::{Response, Types};
+use super::entry::Types;
 use super::limits::TIMEOUT;
 use super::pace::SLEW;
+use super::read_marker::Marker;
 use super::releases::{Active, commit_marker};
 use super::slot::Replica;
 use super::state::ShardMachine;
@@ -34,38 +31,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How many microseconds a timer may be overdue in the state that a linearizable read sees. A healthy
 /// leader fires a timer sooner than this, so that reads rarely have to commit an entry.
 const OVERDUE_MAX: u64 = 10_000;
-
-/// A marker that the local replica has applied.
-#[derive(Clone, Copy, Debug)]
-struct Marker {
-    proposed_at: Instant,
-    /// The shard's time at the marker.
-    time: u64,
-}
-
-impl Marker {
-    async fn commit(
-        group: &Group<Types, ShardMachine>,
-        deadline: Instant,
-    ) -> Result<Self, RequestError> {
-        let proposed_at = Instant::now();
-        let proposed = commit_marker(group, Active::NONE, deadline).await?;
-        group.read(ReadPolicy::ReadIndex, deadline).await?;
-        // The fencing token of a shard that has a time is that time.
-        let time = match proposed.response {
-            Response::Token(time) => time,
-            _ => 0,
-        };
-        Ok(Self { proposed_at, time })
-    }
-}
-
-/// A marker in flight, which resolves to `None` if it fails.
-type PendingMarker = Shared<BoxFuture<'static, Option<Marker>>>;
-
-/// The latest marker that the reads of a replica have asked for.
-#[derive(Debug, Default)]
-pub(super) struct ReadMarker(Mutex<Option<PendingMarker>>);
 
 impl Replica {
     /// Fires the timers that were overdue when a linearizable read `began`, and waits until this
@@ -104,7 +69,9 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         loop {
-            let marker = match timeout_at(deadline, self.shared_marker()).await {
+            let runtime = self.manager.transport().runtime();
+            let shared = self.read_marker.share(&self.group, runtime);
+            let marker = match timeout_at(deadline, shared).await {
                 Ok(Some(marker)) => marker,
                 // The shared marker has its own deadline, so its error would not fit this read.
                 Ok(None) | Err(_) => Marker::commit(&self.group, deadline).await?,
@@ -116,23 +83,6 @@ impl Replica {
                 return Ok(());
             }
         }
-    }
-
-    /// Returns the marker that is in flight, or starts one. It runs in its own task, so that it does
-    /// not depend on any caller.
-    fn shared_marker(&self) -> PendingMarker {
-        let ReadMarker(latest) = &self.read_marker;
-        let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(pending) = latest.as_ref().filter(|marker| marker.peek().is_none()) {
-            return pending.clone();
-        }
-
-        let group = self.group.clone();
-        let commit = async move { Marker::commit(&group, Instant::now() + TIMEOUT).await.ok() };
-        let runtime = self.manager.transport().runtime();
-        let task = AbortOnDropHandle::new(runtime.spawn(commit.boxed()));
-        let pending = task.map(|result| result.ok().flatten()).boxed().shared();
-        latest.insert(pending).clone()
     }
 }
 

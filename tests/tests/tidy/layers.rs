@@ -160,7 +160,7 @@ fn kv_does_not_need_the_drills() {
 
 /// The number of places in each file that spawn a task directly. Such a task ends with one request, batch or
 /// snapshot, or its result is awaited, or it has been given an owner before.
-const SHORT_TASKS: [(&str, usize); 26] = [
+const SHORT_TASKS: [(&str, usize); 27] = [
     ("admin/src/routes/backup.rs", 1),
     ("manager/src/cluster/inspection/exports.rs", 1),
     ("manager/src/group/leases.rs", 1),
@@ -175,6 +175,7 @@ const SHORT_TASKS: [(&str, usize); 26] = [
     ("quicraft/src/shard/client.rs", 1),
     ("quicraft/src/shard/queries/subscriber.rs", 1),
     ("quicraft/src/shard/session.rs", 2),
+    ("quicraft/src/shard/read_marker.rs", 1),
     ("quicraft/src/shard/supervisor.rs", 1),
     ("storage/src/log_store/completions.rs", 1),
     ("storage/src/log_store/wakeup.rs", 1),
