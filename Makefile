@@ -24,7 +24,7 @@ help:
 # Tests on real sockets leave the cores idle for much of the time, so the remaining checks run
 # alongside them at the lowest priority. Their output is shown only if they fail.
 verify: ## Run all CI checks and tests, without modifying any source file.
-	@$(MAKE) --no-print-directory fmt deny alerts manifests clippy
+	@$(MAKE) --no-print-directory fmt python deny alerts manifests clippy
 	cargo test --locked --no-run
 	@$(MAKE) --no-print-directory readme
 	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; \
@@ -34,7 +34,7 @@ verify: ## Run all CI checks and tests, without modifying any source file.
 	grep '^skipped' "$$log"; exit $$tested
 
 checks: ## Run all CI checks except the tests.
-	@$(MAKE) --no-print-directory fmt deny alerts manifests clippy features doc readme guard
+	@$(MAKE) --no-print-directory fmt python deny alerts manifests clippy features doc readme guard
 
 test: ## Run all tests (part of verify).
 	cargo test --locked
@@ -44,10 +44,17 @@ fix: ## Format the code and apply clippy's automatic fixes.
 	cargo clippy --workspace --all-targets --locked --fix --allow-dirty --allow-staged
 
 ##@ Parts of verify
-.PHONY: fmt clippy features doc deny guard alerts manifests readme
+.PHONY: fmt python clippy features doc deny guard alerts manifests readme
 
 fmt: ## Check the formatting.
 	cargo fmt --all --check
+
+python: ## Lint the scripts in tests/processes, and check their formatting (needs ruff).
+	@if ! ruff --version >/dev/null 2>&1; then \
+		echo "skipped: the Python scripts, because ruff is not installed"; \
+	else \
+		ruff check --quiet tests/processes && ruff format --check --quiet tests/processes; \
+	fi
 
 clippy: ## Run clippy on all targets.
 	cargo clippy --workspace --all-targets --locked --features quicraft-transport/dangerous-key-log -- -D warnings
@@ -172,15 +179,15 @@ fire: ## Kill and stop a node, fill and break its disk, and drop its packets, un
 
 interrupted: ## Kill the caller and the meta leader during 50 operations, under load.
 	$(BUILD_NOTES)
-	tests/scale/interrupted target/release
+	tests/processes/interrupted target/release
 
 repair: ## Kill two of seven nodes for good, and repair the lost shards under load.
 	$(BUILD_NOTES)
-	tests/scale/repair target/release
+	tests/processes/repair target/release
 
 year: ## Operate a cluster for a year on an accelerated clock (needs Linux and libfaketime).
 	$(BUILD_NOTES)
-	tests/year/run target/release
+	tests/processes/year target/release
 
 fuzz: ## Fuzz each target for FUZZ_SECONDS (default 60; needs cargo-fuzz and nightly Rust).
 	tests/fuzz/run
@@ -255,7 +262,7 @@ systemd: ## Test examples/systemd and its manual on real systemd (needs root and
 alert-faults: ## Cause the fault behind each alert in real processes (needs prometheus).
 	cargo build --release --locked --bin kv --bin quicraft --bin quicraft-certs --example hello --example notes
 	cp target/release/examples/hello target/release/examples/notes target/release/
-	tests/alerts/run target/release
+	tests/processes/alerts target/release
 
 ##@ Performance
 .PHONY: bench plots wan scale ir-lines
@@ -282,7 +289,7 @@ wan: ## Compare kv with etcd across emulated data centres (needs root); write ta
 
 scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check the costs.
 	$(BUILD_NOTES)
-	tests/scale/run target/release
+	tests/processes/scale target/release
 
 ir-lines: ## Count the lines of LLVM IR, which determine the build time, and fail above a limit.
 	tests/ir-lines/run

@@ -5,7 +5,7 @@ import subprocess
 import time
 from urllib.parse import urlencode
 
-from nodes import NODES, PATIENCE, Cluster, free_port, request, until
+from cluster import NODES, PATIENCE, Cluster, free_port, request, until
 
 
 class Prometheus:

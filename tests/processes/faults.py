@@ -1,19 +1,81 @@
-"""The faults that make the alerts fire. Each function gets a new cluster and a new Prometheus."""
+"""The faults that make the alerts fire. Each gets a new cluster and a new Prometheus."""
 
+import itertools
 import os
 import resource
+import selectors
 import shutil
 import signal
 import socket
 import subprocess
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
-from nodes import NODES, PATIENCE, Cluster, relay, until
+from cluster import NODES, PATIENCE, Cluster, free_port, until
 from prometheus import Prometheus
 
 DAY = 86_400
 MIB = 1 << 20
+
+
+def relay(target: int, delay: float) -> int:
+    """Returns a port that forwards datagrams to and from `target`, each after `delay` seconds."""
+    selector = selectors.DefaultSelector()
+    upstreams = {}
+
+    def bound(port: int, client: tuple[str, int] | None) -> socket.socket:
+        udp = socket.socket(type=socket.SOCK_DGRAM)
+        udp.bind(("127.0.0.1", port))
+        selector.register(udp, selectors.EVENT_READ, client)
+        return udp
+
+    def forward() -> None:
+        while True:
+            for key, _ in selector.select():
+                data, source = key.fileobj.recvfrom(65_536)
+                if key.data:
+                    out, to = front, key.data
+                else:
+                    if source not in upstreams:
+                        upstreams[source] = bound(0, source)
+                    out, to = upstreams[source], ("127.0.0.1", target)
+                threading.Timer(delay, out.sendto, (data, to)).start()
+
+    front = bound(free_port(), None)
+    threading.Thread(target=forward, daemon=True).start()
+    return front.getsockname()[1]
+
+
+@contextmanager
+def steady_load(cluster: Cluster, *nodes: int) -> Iterator[None]:
+    """Keeps writing through each of `nodes`, up to 20 times per second."""
+    stop = threading.Event()
+
+    def write(node: int) -> None:
+        for key in itertools.cycle("abcdefgh"):
+            cluster.try_put(node, key)
+            if stop.wait(0.05):
+                return
+
+    clients = [threading.Thread(target=write, args=[node]) for node in nodes]
+    for client in clients:
+        client.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        for client in clients:
+            client.join()
+
+
+def use_kv(cluster: Cluster) -> None:
+    """Runs `kv` instead of `notes`, because it has more settings."""
+    cluster.program = "kv"
+    cluster.flags = "--groups 1"
 
 
 def start_healthy(cluster: Cluster, prometheus: Prometheus, flags: str = "") -> None:
@@ -39,7 +101,7 @@ def nodes_die(cluster: Cluster, prometheus: Prometheus) -> None:
     cluster.start(2)
     prometheus.expect_none()
     cluster.kill(1, 2)
-    with cluster.load(3):
+    with steady_load(cluster, 3):
         prometheus.expect("QuicraftRequestsFail")
         cluster.kill()
     prometheus.expect("QuicraftClusterDown")
@@ -72,7 +134,7 @@ def disks_are_slow(cluster: Cluster, prometheus: Prometheus) -> None:
     start_healthy(cluster, prometheus)
     for node in NODES:
         (cluster.directory / f"{node}/slow").touch()
-    with cluster.load(1):
+    with steady_load(cluster, 1):
         prometheus.expect("QuicraftSyncsSlow", "QuicraftRequestsSlow")
 
 
@@ -106,7 +168,7 @@ def log_is_emptied_and_descriptors_run_out(cluster: Cluster, prometheus: Prometh
     for segment in (cluster.directory / "3/data").rglob("*.log"):
         segment.write_bytes(b"")
     prometheus.expect("QuicraftCannotRestart")
-    process_id = cluster.processes["2"].pid
+    process_id = cluster.processes[2].pid
     limit = len(os.listdir(f"/proc/{process_id}/fd")) + 3
     resource.prlimit(process_id, resource.RLIMIT_NOFILE, (limit, limit))
     prometheus.expect("QuicraftResourceLow")
@@ -135,7 +197,7 @@ def snapshots_cannot_be_read(cluster: Cluster, prometheus: Prometheus) -> None:
 
 
 def snapshots_cannot_be_received(cluster: Cluster, prometheus: Prometheus) -> None:
-    cluster.program = "kv"
+    use_kv(cluster)
     start_healthy(cluster, prometheus, "--snapshot-every 5 --keep-entries 0")
     cluster.signal(3, signal.SIGSTOP)
     received = cluster.directory / "3/data/received"
@@ -169,7 +231,7 @@ def bit_flips_in_memory(cluster: Cluster, prometheus: Prometheus) -> None:
     cluster.put(1, "account", b"balance=1000")
     # A comparison waits until all replicas have applied the write.
     cluster.quicraft(1, "compare")
-    process_id = cluster.processes["3"].pid
+    process_id = cluster.processes[3].pid
     cluster.signal(3, signal.SIGSTOP)
     os.waitpid(process_id, os.WUNTRACED)
     replace_in_memory(process_id, b"balance=1000", b"balance=9000")
@@ -211,7 +273,7 @@ def majority_is_restored_from_old_copies(cluster: Cluster, prometheus: Prometheu
         shutil.rmtree(cluster.directory / f"{node}/data")
         (cluster.directory / f"{node}/copy").rename(cluster.directory / f"{node}/data")
         cluster.start(node)
-        until("the detection of the restore", lambda: cluster.reports(node, "restored"))
+        until("the detection of the restore", partial(cluster.reports, node, "restored"))
     prometheus.expect("QuicraftRestoreUnfinished")
 
     # The operator gives up node 1, which later returns with the write that the others have lost.
@@ -230,7 +292,7 @@ def majority_is_restored_from_old_copies(cluster: Cluster, prometheus: Prometheu
 
 def backup_is_restored_on_one_node(cluster: Cluster, prometheus: Prometheus) -> None:
     start_healthy(cluster, prometheus)
-    cluster.quicraft(1, "backup --out nightly.backup")
+    cluster.quicraft(1, "backup --out 1/nightly.backup")
     cluster.stop(1)
     shutil.rmtree(cluster.directory / "1/data")
     if cluster.start(1, "restore nightly.backup").wait(PATIENCE) != 0:
@@ -251,7 +313,7 @@ def release_drops_its_shards(cluster: Cluster, prometheus: Prometheus) -> None:
     for node in NODES:
         (cluster.directory / f"node-{node}").symlink_to(str(node))
         with open(cluster.directory / f"{node}.log", "a") as log:
-            cluster.processes[str(node)] = subprocess.Popen(
+            cluster.processes[node] = subprocess.Popen(
                 [cluster.programs / "hello", str(node), *addresses],
                 cwd=cluster.directory,
                 stdin=subprocess.PIPE,
@@ -260,7 +322,7 @@ def release_drops_its_shards(cluster: Cluster, prometheus: Prometheus) -> None:
             )
 
     def has_counted(node: int) -> bool:
-        os.write(cluster.processes[str(node)].stdin.fileno(), b"visits\n")
+        os.write(cluster.processes[node].stdin.fileno(), b"visits\n")
         return "visits = " in (cluster.directory / f"{node}.log").read_text()
 
     until("a write through each node", lambda: all(map(has_counted, NODES)))
@@ -272,14 +334,14 @@ def release_drops_its_shards(cluster: Cluster, prometheus: Prometheus) -> None:
 
 
 def network_is_too_slow(cluster: Cluster, prometheus: Prometheus) -> None:
-    cluster.program = "kv"
+    use_kv(cluster)
     cluster.advertise = {node: relay(port, 0.04) for node, port in cluster.listen.items()}
     cluster.start_all("--heartbeat-ms 120")
     prometheus.expect("QuicraftTimingUnsafe")
 
 
 def node_advertises_a_wrong_port(cluster: Cluster, prometheus: Prometheus) -> None:
-    cluster.program = "kv"
+    use_kv(cluster)
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
         cluster.advertise[3] = silent.getsockname()[1]
@@ -288,7 +350,7 @@ def node_advertises_a_wrong_port(cluster: Cluster, prometheus: Prometheus) -> No
 
 
 def one_node_is_upgraded_and_one_is_cloned(cluster: Cluster, prometheus: Prometheus) -> None:
-    cluster.program = "kv"
+    use_kv(cluster)
     start_healthy(cluster, prometheus)
     cluster.kill(1)
     cluster.start(1, "--drill-release 1000")
@@ -298,7 +360,7 @@ def one_node_is_upgraded_and_one_is_cloned(cluster: Cluster, prometheus: Prometh
 
 
 def peers_never_start_and_credentials_age(cluster: Cluster, prometheus: Prometheus) -> None:
-    cluster.program = "kv"
+    use_kv(cluster)
     cluster.create_ca("--days 20")
     cluster.issue(1, "--days 2")
     cluster.certs("crl --days 1")
