@@ -208,22 +208,19 @@ coverage: ## Print the line coverage of each crate (needs the rustup component l
 	tests/coverage/run
 
 ##@ Compatibility
-.PHONY: released-api released-load upgrade latest-deps openraft-alpha platforms verify-aws
+.PHONY: released-api upgrade latest-deps platforms verify-aws
 
-released-api: ## Compile the examples of each version in FROM against this code, and run some.
+released-api: ## Compile the examples of version FROM (default 0.1.6) against this code, and run some.
 	for version in $(FROM); do \
 		release=$$(tests/released/commit $$version) && tests/released/run $$release && \
 			tests/released/readme compile $$release || exit 1; \
 	done
 
-released-load: ## Compare the load that one program carries with 0.1.4, 0.1.5 and this code.
-	tests/released/load
-
-FROM ?= $(shell tests/released/commit | cut -d ' ' -f 1)
+FROM ?= 0.1.6
 
 # The versions share one build directory. It starts as a copy of ours, so that the dependencies that
 # have not changed are compiled only once.
-upgrade: ## Upgrade clusters of kv and of the README's program under load from each version in FROM.
+upgrade: ## Upgrade clusters of kv and of the README's program under load from version FROM.
 	cargo build --quiet --release --locked -p quicraft-examples --bin kv-cluster
 	[ -d target/upgrade/build ] || { mkdir -p target/upgrade/build && \
 		cp -a "$${CARGO_TARGET_DIR:-target}/release" target/upgrade/build/; }
@@ -234,9 +231,6 @@ upgrade: ## Upgrade clusters of kv and of the README's program under load from e
 
 latest-deps: ## Build and run the README's example with the newest dependencies that resolve.
 	tests/readme/run latest
-
-openraft-alpha: ## Test the libraries with openraft 0.10.0-alpha.37, and a cluster of both versions.
-	tests/openraft-alpha/run
 
 platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
 	tests/platforms/run

@@ -45,14 +45,6 @@ jobs:
       - uses: actions/checkout@v4
       - run: make slow-tests
 
-  openraft-alpha:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-latest
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v4
-      - run: make openraft-alpha
-
   ir-lines:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest

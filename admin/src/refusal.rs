@@ -97,7 +97,6 @@ impl From<ClusterError> for Refusal {
             }
             ClusterError::Refused(_)
             | ClusterError::ListsOnlyItself { .. }
-            | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
             | ClusterError::OtherDeclaration { .. }
             | ClusterError::ReleaseTooOld { .. }

@@ -35,14 +35,6 @@ pub enum InvalidDer {
     TrailingBytes,
 }
 
-/// This conversion exists for `quicraft-certs` 0.1.5, which may be built against this version of
-/// `quicraft-identity`.
-impl From<InvalidDer> for String {
-    fn from(error: InvalidDer) -> Self {
-        error.to_string()
-    }
-}
-
 /// A validity period, given by its first and last valid second.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Period {

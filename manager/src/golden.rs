@@ -177,15 +177,6 @@ fn rows_of_groups() -> Vec<Row> {
     let handed: Result<Transferred, GroupRefusal> = Ok(transferred);
     vec![
         (
-            "PROPOSE",
-            0x100,
-            (encoded(&"command".to_owned()), "07 636f6d6d616e64"),
-            (
-                done((log_id, "applied".to_owned())),
-                "00 030107 07 6170706c696564",
-            ),
-        ),
-        (
             "READ_POINT",
             0x101,
             (
@@ -217,12 +208,12 @@ fn rows_of_groups() -> Vec<Row> {
             (done(handed), "00 00 01 02 00 07"),
         ),
         (
-            "PROPOSE_NAMED",
+            "PROPOSE",
             0x105,
             (value(&"command".to_owned()), "00 a7 636f6d6d616e64"),
             (
                 Answer::Done((log_id, "applied".to_owned()))
-                    .encode_in(ValueForm::Named.encoder(), usize::MAX)
+                    .encode_named()
                     .unwrap()
                     .to_vec(),
                 "00 00 92 82 a96c65616465725f6964 82 a47465726d 03 a76e6f64655f6964 01 \
@@ -354,7 +345,7 @@ fn rows_of_nodes() -> Vec<Row> {
     ]
 }
 
-fn rows_of_nodes_since_version_5() -> Vec<Row> {
+fn rows_of_exports_and_probes() -> Vec<Row> {
     let links = Links::from([(2, Some(Duration::new(5, 6))), (3, None)]);
     let condition = Condition {
         is_out: true,
@@ -371,8 +362,11 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             "SNAPSHOT",
             7,
             (
-                encoded(&crate::cluster::inspection::exports::Request::Read { token: 9 }),
-                "01 09",
+                encoded(&crate::cluster::inspection::exports::Request::ReadAt {
+                    token: 9,
+                    offset: 7,
+                }),
+                "03 09 07",
             ),
             (
                 encoded(&Ok::<_, String>(bytes::Bytes::from_static(&[7]))),
@@ -402,15 +396,6 @@ fn rows_of_nodes_since_version_5() -> Vec<Row> {
             10,
             (encoded(&()), ""),
             (encoded(&BTreeMap::from([(7_u64, 9_u64)])), "01 07 09"),
-        ),
-        (
-            "HEALTH",
-            16,
-            (encoded(&()), ""),
-            (
-                encoded(&crate::node::monitor::PeerReport::default()),
-                "00 00 00 00",
-            ),
         ),
         (
             "CONDITION",
@@ -451,22 +436,9 @@ fn row_of_vitals() -> Row {
             revoked_hash: "e".to_owned(),
         }]),
     };
-    let [former, current] = [7, 8].map(|it| encoded(&vitals.clone().for_version(it)));
-    assert_eq!(
-        hex(&former),
-        "010001016101620103612f31010700010263610901010163"
-    );
-    assert_eq!(Vitals::decode(&current).as_ref(), Some(&vitals));
-    assert_eq!(
-        Vitals::decode(&former),
-        Some(Vitals {
-            crls: None,
-            ..vitals
-        })
-    );
     let bytes = "01 00 01 01 61 01 62 01 03 612f31 01 07 00 01 02 6361 09 01 01 01 63 \
                  01 01 01 64 05 02 01 65";
-    ("VITALS", 18, (encoded(&()), ""), (current, bytes))
+    ("VITALS", 18, (encoded(&()), ""), (encoded(&vitals), bytes))
 }
 
 fn copy_progress() -> crate::data::health::CopyProgress {
@@ -478,9 +450,8 @@ fn copy_progress() -> crate::data::health::CopyProgress {
 fn row_of_outcome() -> Row {
     use crate::requests::forward::{Awaited, parked};
 
-    assert_eq!(hex(&parked(9, Awaited::Majority, 8)), "050900000000000000");
-    assert_eq!(hex(&parked(9, Awaited::Majority, 9)), "060900000000000000");
-    let parked = parked(9, Awaited::StateMachine, 9);
+    assert_eq!(hex(&parked(9, Awaited::Majority)), "060900000000000000");
+    let parked = parked(9, Awaited::StateMachine);
     assert_eq!(hex(&parked), "050900000000000000");
     let ticket = (parked[1..].to_vec(), "0900000000000000");
     ("OUTCOME", 0x10c, ticket, (done(7_u64), "00 07"))
@@ -496,7 +467,7 @@ fn row_of_batch() -> Row {
         commands: vec![command; 2],
     };
     let mut reply = BytesMut::new();
-    put_response(&mut reply, Ok(&parked(9, Awaited::StateMachine, 8)));
+    put_response(&mut reply, Ok(&parked(9, Awaited::StateMachine)));
     let refusal = quicraft_transport::Refusal::new(quicraft_transport::RefusalCode::TooLarge, "b");
     put_response(&mut reply, Err(&refusal));
     (
@@ -529,7 +500,7 @@ fn row_of_preparation() -> Row {
     )
 }
 
-/// Protocol rule M18: version 8 appends a value to two messages of a repair.
+/// Protocol rule M18: a value follows two messages of a repair.
 #[test]
 fn additions_to_the_messages_of_a_repair() {
     let newest = crate::group::NewestLogs {
@@ -698,7 +669,7 @@ fn every_method_of_a_group_has_golden_bytes() {
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();
-    rows.extend(rows_of_nodes_since_version_5());
+    rows.extend(rows_of_exports_and_probes());
     rows.extend(rows_of_repairs());
     rows.push(row_of_whereabouts());
     rows.push(row_of_diagnostics());

@@ -150,9 +150,6 @@ pub use data::{backup, health, operations, replication, zones};
 pub use api::manager::diagnostics::Diagnostics;
 #[doc(hidden)]
 pub use api::manager::inspector::{Inspector, Internals};
-#[expect(deprecated, reason = "this exports the deprecated name")]
-#[doc(hidden)]
-pub use api::manager::renamed::FarGroup;
 pub use api::manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
 pub use api::sessions::{
     ClientSession, CommandId, Delivery, Reservation, SessionLimits, SessionTable, StaleCommand,

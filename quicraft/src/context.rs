@@ -79,9 +79,6 @@ impl Context {
     /// clocks cannot move it forward. Unless a majority of the clocks jumps forward, the time passes
     /// at most 1 % faster than real time, so a lease does not end early. It may instead fall behind
     /// the clocks if a node starts while they disagree, and then catches up at that rate.
-    ///
-    /// A cluster that was created with protocol version 5 has no time until it has [switched to a
-    /// release](crate::Node::activate_release). Until then, this method returns the start of 1970.
     pub fn time(&self) -> SystemTime {
         time_of(self.time)
     }

@@ -302,11 +302,6 @@ pub(crate) enum Problem {
          or postpones its timer"
     )]
     Overdue { shard: GroupName },
-    #[error(
-        "shard {shard} cannot use request IDs until the cluster has switched to a release; upgrade \
-         all nodes, and call activate_release or run `quicraft upgrade activate`"
-    )]
-    NoTime { shard: GroupName },
     #[error("shard {shard} already has {limit} waiters on this node; wait for fewer conditions")]
     TooManyWaiters { shard: GroupName, limit: usize },
     #[error(
@@ -358,7 +353,6 @@ impl From<Problem> for Error {
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
             Problem::Unencodable { .. }
             | Problem::TooLarge { .. }
-            | Problem::NoTime { .. }
             | Problem::TooNew { .. }
             | Problem::BadQuery { .. }
             | Problem::NotRetired { .. }
@@ -398,7 +392,6 @@ impl From<ClusterError> for Error {
 
         let kind = match error {
             ClusterError::Refused(_)
-            | ClusterError::UpgradeNeeded { .. }
             | ClusterError::NotUpgraded { .. }
             | ClusterError::OtherDeclaration { .. }
             | ClusterError::NotRebuilt { .. }

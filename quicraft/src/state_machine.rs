@@ -139,10 +139,6 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// Receives the context just before each command, each timer and each
     /// [upgrade](Self::upgrade). Use it for work that all three have in common. A field into which it
     /// copies the context may have `#[serde(skip)]`.
-    ///
-    /// It is called before an upgrade only once the cluster has
-    /// [switched](crate::Node::activate_release) to protocol version 7. That always happens first
-    /// if no node runs an older version of Quicraft.
     fn observe(&mut self, context: &Context) {
         let _ = context;
     }

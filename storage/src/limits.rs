@@ -41,14 +41,6 @@ pub(crate) const SHORT_WORK_MAX: Duration = Duration::from_millis(2);
 /// does not count towards this limit.
 pub const READ_THREADS_MAX: usize = 384;
 
-/// The interval of the watchdog with which 0.1.4 noticed a slow state machine.
-#[deprecated(
-    since = "0.1.5",
-    note = "a slow state machine no longer delays other tasks"
-)]
-#[doc(hidden)]
-pub const WATCHDOG_INTERVAL: Duration = Duration::from_millis(50);
-
 /// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a
 /// follower that needs the snapshot would keep the leader serializing its state.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
 //! The README's counters, with a release number, timers and request IDs. `tests/released/readme`
-//! builds this program with the libraries of 0.1.3 and later versions, so it uses only their API.
+//! builds this program with the libraries of the previous version too, so it uses only that API.
 //!
 //! The cluster holds its switches back, so that a node can be rolled back, until a node starts with
 //! `SWITCH` in its environment. Each node compares all replicas before it stops.

@@ -1,13 +1,11 @@
 //! Transport settings, with their defaults and validation. Options that are not plain data, such as
 //! the DNS resolver, are set on the transport's builder instead.
 
-#![expect(deprecated, reason = "deprecated settings must keep working")]
-
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::admission::{Hellos, PlaceLimits};
+use crate::admission::PlaceLimits;
 use crate::limits::{self, HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_RESERVED, HANDSHAKES_SOFT_MAX};
 use crate::raft_limits::HEARTBEAT_WINDOW_MAX;
 
@@ -110,62 +108,6 @@ pub struct TransportConfig {
     ///   without yet sending their `Hello`. Each connection may have sent 64 KiB, so certificate
     ///   holders can use up to 256 x (60 KB + 64 KiB) = 32 MB.
     pub handshakes_max: usize,
-    /// Once this many handshakes are in progress, new peers must validate their address with a
-    /// retry token (default 32). A value of 0 requires every peer to validate its address. The sum
-    /// of this setting and `handshakes_reserved` must not exceed `handshakes_max`.
-    #[deprecated(
-        since = "0.1.1",
-        note = "derived from `handshakes_max`; set that instead"
-    )]
-    #[doc(hidden)]
-    pub handshakes_soft_max: usize,
-    /// The number of handshake slots that are reserved for known peers (default 32). The slots
-    /// count towards `handshakes_max`, and this setting must be less than that limit. A value of 0
-    /// reserves no slots.
-    #[deprecated(
-        since = "0.1.1",
-        note = "derived from `handshakes_max`; set that instead"
-    )]
-    #[doc(hidden)]
-    pub handshakes_reserved: usize,
-    /// The maximum number of concurrent handshakes from one validated source (default 16). Must be
-    /// between 1 and the number of unreserved slots.
-    #[deprecated(
-        since = "0.1.1",
-        note = "derived from `handshakes_max`; set that instead"
-    )]
-    #[doc(hidden)]
-    pub handshakes_per_source_max: usize,
-    /// The TLS timeout for incoming connections (default 3 s, at most 30 s). Slower peers are
-    /// dropped.
-    #[deprecated(
-        since = "0.1.1",
-        note = "the default of 3 s is enough on any path that Raft can use"
-    )]
-    #[doc(hidden)]
-    pub handshake_limit: Duration,
-    /// The timeout for each of `Hello`, `Welcome` and `Confirm` after TLS (default 2 s, at most 30
-    /// s). On timeout, the connection is closed with `HELLO_TIMEOUT`.
-    #[deprecated(
-        since = "0.1.1",
-        note = "the default of 2 s is enough on any path that Raft can use"
-    )]
-    #[doc(hidden)]
-    pub hello_limit: Duration,
-    /// The maximum number of connections that have presented a valid cluster certificate but whose
-    /// `Hello` has not been checked yet (default 256, at most 4,096). Further connections are
-    /// closed with `OVERLOADED`.
-    #[deprecated(since = "0.1.1", note = "the default of 256 is enough for any cluster")]
-    #[doc(hidden)]
-    pub hellos_pending_max: usize,
-    /// The maximum number of pending `Hello`s per node, as identified by its certificate (default
-    /// 8). Must be between 1 and `hellos_pending_max`.
-    #[deprecated(
-        since = "0.1.1",
-        note = "the default of 8 is enough for any correct node"
-    )]
-    #[doc(hidden)]
-    pub hellos_per_node_max: usize,
     /// The initial round-trip time estimate (default 50 ms, at most one day). With quinn's own
     /// default of 333 ms, a lost first packet would be retransmitted only after a second.
     pub initial_rtt: Duration,
@@ -184,7 +126,7 @@ pub struct TransportConfig {
     pub entry_bytes_max: usize,
     /// The maximum size in bytes of an encoded log entry that is replicated (default 64 MiB, at most
     /// 500 MiB). If the peer's limit is smaller, that limit applies. An entry that fits in a frame is
-    /// always replicated, and a peer on a protocol version below 8 accepts no larger one.
+    /// always replicated.
     ///
     /// This is also the total size of the entries larger than a frame that one link has in flight in
     /// each direction. An entry above the limit stops its group, so call
@@ -256,13 +198,6 @@ pub enum Congestion {
     /// share the bandwidth.
     #[default]
     Adaptive,
-    /// The former name of the default controller. It selects [`Congestion::Adaptive`].
-    #[deprecated(
-        since = "0.1.2",
-        note = "use `Congestion::Adaptive`, which this name now selects"
-    )]
-    #[doc(hidden)]
-    Cubic,
     /// quinn's experimental BBR implementation, unmodified.
     ///
     /// This controller also keeps its throughput on lossy paths. However, it fills the path's
@@ -284,14 +219,7 @@ impl Default for TransportConfig {
             admit_lost_disks: false,
             idle_timeout: Duration::from_secs(3),
             keep_alive: Duration::from_millis(500),
-            handshakes_soft_max: HANDSHAKES_SOFT_MAX,
             handshakes_max: limits::HANDSHAKES_HARD_MAX,
-            handshakes_reserved: HANDSHAKES_RESERVED,
-            handshakes_per_source_max: HANDSHAKES_PER_SOURCE_MAX,
-            handshake_limit: limits::HANDSHAKE_LIMIT,
-            hello_limit: limits::HELLO_LIMIT,
-            hellos_pending_max: limits::HELLOS_PENDING_MAX,
-            hellos_per_node_max: limits::HELLOS_PER_NODE_MAX,
             initial_rtt: Duration::from_millis(50),
             initial_window_bytes: 128 * 1024,
             congestion: Congestion::Adaptive,
@@ -332,35 +260,25 @@ impl TransportConfig {
     /// Returns the first [`InvalidSetting`] found.
     pub fn validate(&self) -> Result<(), InvalidSetting> {
         self.validate_times()?;
-        self.validate_handshakes()?;
+        Setting("handshakes_max", self.handshakes_max)
+            .within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
         self.validate_sizes()
     }
 
-    /// Returns the limits on unauthenticated handshakes. Any related setting that still has its
-    /// default value is lowered if necessary to fit within `handshakes_max`.
+    /// Returns the limits on unauthenticated handshakes, all of which fit within `handshakes_max`.
     pub(crate) fn places(&self) -> PlaceLimits {
         let max = self.handshakes_max;
-        let mut reserved = self.handshakes_reserved;
-        if reserved == HANDSHAKES_RESERVED && max <= HANDSHAKES_RESERVED {
-            reserved = max / 2;
-        }
-        let unreserved = max.saturating_sub(reserved);
-
-        let mut soft = self.handshakes_soft_max;
-        if soft == HANDSHAKES_SOFT_MAX {
-            soft = soft.min(unreserved);
-        }
-
-        let mut per_source = self.handshakes_per_source_max;
-        if per_source == HANDSHAKES_PER_SOURCE_MAX {
-            per_source = per_source.min(unreserved);
-        }
-
+        let reserved = if max <= HANDSHAKES_RESERVED {
+            max / 2
+        } else {
+            HANDSHAKES_RESERVED
+        };
+        let unreserved = max - reserved;
         PlaceLimits {
-            soft,
+            soft: HANDSHAKES_SOFT_MAX.min(unreserved),
             max,
             reserved,
-            per_source,
+            per_source: HANDSHAKES_PER_SOURCE_MAX.min(unreserved),
         }
     }
 
@@ -368,61 +286,6 @@ impl TransportConfig {
     pub(crate) fn request_bytes_max(&self) -> usize {
         let largest = self.replicated_entry_bytes_max + limits::REQUEST_OVERHEAD_BYTES;
         largest.max(self.frame_bytes_max)
-    }
-
-    /// Creates the tracker for connections that have completed TLS but not yet sent their `Hello`.
-    pub(crate) fn hellos(&self) -> Hellos {
-        Hellos::new(self.hellos_pending_max, self.hellos_per_node_max)
-    }
-
-    /// Returns the TLS timeout for incoming connections.
-    pub(crate) const fn tls_limit(&self) -> Duration {
-        self.handshake_limit
-    }
-
-    /// Returns the timeout for each handshake message.
-    pub(crate) const fn message_limit(&self) -> Duration {
-        self.hello_limit
-    }
-
-    fn validate_handshakes(&self) -> Result<(), InvalidSetting> {
-        let PlaceLimits {
-            soft,
-            max,
-            reserved,
-            per_source,
-        } = self.places();
-        let unreserved = max.saturating_sub(reserved);
-        Setting("handshakes_max", max).within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
-        Setting("handshakes_reserved", reserved).within(
-            0..=max - 1,
-            "less than handshakes_max, so that a new node can connect",
-        )?;
-        Setting("handshakes_soft_max", soft).within(
-            0..=unreserved,
-            "at most handshakes_max minus handshakes_reserved, because an unvalidated address \
-             cannot use a reserved slot",
-        )?;
-        Setting("handshakes_per_source_max", per_source).within(
-            1..=unreserved,
-            "from 1 to handshakes_max minus handshakes_reserved",
-        )?;
-
-        Setting("hellos_pending_max", self.hellos_pending_max)
-            .within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
-        Setting("hellos_per_node_max", self.hellos_per_node_max)
-            .within(1..=self.hellos_pending_max, "from 1 to hellos_pending_max")?;
-
-        for (name, limit) in [
-            ("handshake_limit", self.handshake_limit),
-            ("hello_limit", self.hello_limit),
-        ] {
-            Setting(name, limit).within(
-                SHORTEST..=HANDSHAKE_STEP_CEILING,
-                "above 0 and at most 30 s",
-            )?;
-        }
-        Ok(())
     }
 
     fn validate_times(&self) -> Result<(), InvalidSetting> {
@@ -492,9 +355,6 @@ const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The largest value that may be configured for a limit on concurrent handshakes. At 60 KB each,
 /// 4,096 handshakes already let unauthenticated peers use 246 MB.
 const HANDSHAKES_CEILING: usize = 4_096;
-
-/// The largest timeout that may be configured for one step of a handshake.
-const HANDSHAKE_STEP_CEILING: Duration = Duration::from_secs(30);
 
 /// The largest entry size that may be configured. A semaphore counts these bytes, and on 32-bit
 /// platforms it cannot hold many more permits than this.
@@ -599,48 +459,16 @@ mod tests {
     }
 
     #[test]
-    fn invalid_handshake_limits_are_reported_with_their_value() {
-        type Set = fn(&mut TransportConfig, usize);
-        let counts: [(&str, Set, &[usize]); 6] = [
-            ("handshakes_max", |c, n| c.handshakes_max = n, &[0, 4_097]),
-            (
-                "handshakes_reserved",
-                |c, n| c.handshakes_reserved = n,
-                &[128],
-            ),
-            (
-                "handshakes_soft_max",
-                |c, n| c.handshakes_soft_max = n,
-                &[97],
-            ),
-            (
-                "handshakes_per_source_max",
-                |c, n| c.handshakes_per_source_max = n,
-                &[0, 97],
-            ),
-            (
-                "hellos_pending_max",
-                |c, n| c.hellos_pending_max = n,
-                &[0, 4_097],
-            ),
-            (
-                "hellos_per_node_max",
-                |c, n| c.hellos_per_node_max = n,
-                &[0, 257],
-            ),
-        ];
-        for (name, set, values) in counts {
-            for &value in values {
-                let mut config = TransportConfig::default();
-                set(&mut config, value);
-                let error = config.validate().unwrap_err();
-                assert_eq!((error.name, error.value), (name, value.to_string()));
-            }
+    fn invalid_handshake_limit_is_reported_with_its_value() {
+        for handshakes_max in [0, HANDSHAKES_CEILING + 1] {
+            let config = TransportConfig {
+                handshakes_max,
+                ..TransportConfig::default()
+            };
+            let error = config.validate().unwrap_err();
+            assert_eq!(error.name, "handshakes_max");
+            assert_eq!(error.value, handshakes_max.to_string());
         }
-        let error = refused(|c| c.handshake_limit = Duration::ZERO);
-        assert_eq!((error.name, &*error.value), ("handshake_limit", "0ns"));
-        let error = refused(|c| c.hello_limit = Duration::from_millis(30_001));
-        assert_eq!((error.name, &*error.value), ("hello_limit", "30.001s"));
     }
 
     /// Setting only `handshakes_max` produces a valid configuration. Default limits that already
@@ -671,17 +499,8 @@ mod tests {
         config.frame_bytes_max = limits::CONTROL_BODY_BYTES_MAX;
         config.entry_bytes_max = config.frame_bytes_max / 2;
         config.datagram_bytes_max = 8_952;
-        config.handshakes_soft_max = 96;
-        config.handshakes_per_source_max = 96;
-        config.handshake_limit = Duration::from_secs(30);
-        config.hello_limit = Duration::from_nanos(1);
-        config.hellos_pending_max = 4_096;
-        config.hellos_per_node_max = 4_096;
         assert_eq!(config.validate(), Ok(()));
         config.handshakes_max = 4_096;
-        config.handshakes_reserved = 4_095;
-        config.handshakes_soft_max = 0;
-        config.handshakes_per_source_max = 1;
         assert_eq!(config.validate(), Ok(()));
     }
 }

@@ -667,8 +667,7 @@ impl fmt::Display for EventText<'_> {
             Event::EntryTooLarge { peer, group, index, size, limit } => write!(
                 f,
                 "cannot replicate entry {index} of group {group} to node {peer}: it has {size} \
-                 bytes, and the limit is {limit}; raise replicated_entry_bytes_max on both nodes, \
-                 which needs Quicraft 0.1.5 or later"
+                 bytes, and the limit is {limit}; raise replicated_entry_bytes_max on both nodes"
             ),
             Event::EntryUndecodable { peer, group, index, sent: true, reason } => write!(
                 f,

@@ -4,7 +4,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quicraft_identity::{CredentialFiles, CredentialSettings, CredentialStore, NodeId};
 use tokio::sync::{broadcast, watch};
@@ -88,14 +87,6 @@ impl TransportHandle {
     /// Returns the roster, which lists the nodes of the cluster. It can be updated at any time.
     pub fn roster(&self) -> &Roster {
         &self.local.roster
-    }
-
-    /// Returns the lowest protocol version that any node of the cluster uses, as far as this node
-    /// knows. Use it to choose an encoding for data that every node must be able to read.
-    ///
-    /// The peers' versions are remembered across restarts of this node. This method is lock-free.
-    pub fn lowest_version(&self) -> u16 {
-        self.local.lowest_version.load(Ordering::Acquire)
     }
 
     /// Refuses every peer that does not support the protocol version `version` with

@@ -215,7 +215,6 @@ mod raft_limits;
 #[doc(hidden)]
 pub mod redacted;
 mod refusal;
-mod renamed;
 mod roster;
 pub mod service;
 #[doc(hidden)]
@@ -225,9 +224,6 @@ mod task_owner;
 pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
 #[doc(inline)]
 pub use admission::AuthenticatedNode;
-#[expect(deprecated, reason = "re-exported under its former name")]
-#[doc(hidden)]
-pub use admission::ProvenNode;
 pub use config::{Congestion, InvalidSetting, TransportConfig};
 pub use credential_files::ReloadError;
 pub use endpoint::{ShutdownReport, StartError, Transport, TransportBuilder};
@@ -247,11 +243,6 @@ pub use quicraft_identity::NodeId;
 #[doc(inline)]
 pub use redacted::Redacted;
 pub use refusal::{Refusal, RefusalCode};
-#[cfg(feature = "openraft-09-network")]
-#[expect(deprecated, reason = "re-exported under its former name")]
-pub use renamed::raft09;
-#[expect(deprecated, reason = "re-exported under their former names")]
-pub use renamed::{life, raft};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
 pub use task_owner::TaskFailure;
 #[doc(inline)]

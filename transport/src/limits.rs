@@ -77,17 +77,16 @@ pub const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
 
 // --- Windows and byte budgets -------------------------------------------------------------------
 
-/// The size of a link's QUIC receive window and send window, shared by all of its streams, with a
-/// peer on protocol version 3 or 4 (32 MiB). The initial budgets of all lanes add up to this size.
+/// The part of a link's QUIC window that the initial budgets of all lanes share (32 MiB).
 #[doc(hidden)]
 pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
 
 /// Maximum number of bytes by which the Append budget and the Snapshot budget each grow (16 MiB). A
-/// budget grows only on a path that needs it, and only with a peer on protocol version 5 or later.
+/// budget grows only on a path that needs it.
 #[doc(hidden)]
 pub const BUDGET_GROWTH_BYTES_MAX: usize = 16 * MIB;
 
-/// The size of a link's QUIC receive window and send window since protocol version 5 (64 MiB). It
+/// The size of a link's QUIC receive window and send window, shared by all of its streams (64 MiB). It
 /// leaves room for both budgets to grow.
 #[doc(hidden)]
 pub const LINK_WINDOW_BYTES_MAX: usize = LINK_WINDOW_BYTES + 2 * BUDGET_GROWTH_BYTES_MAX;

@@ -178,32 +178,6 @@ pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
 #[doc(hidden)]
 pub const APPEND_FULL_ENTRIES: usize = 256;
 
-/// The response time within which a peer counted as fast in version 0.1.2.
-#[deprecated(
-    since = "0.1.3",
-    note = "the follower now chooses the delay of its commit updates"
-)]
-#[doc(hidden)]
-pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
-
-/// The number of yields before a commit update in version 0.1.2.
-#[deprecated(
-    since = "0.1.3",
-    note = "the follower now chooses the delay of its commit updates"
-)]
-#[doc(hidden)]
-pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
-
-/// The number of append frames that a follower merged into one request in version 0.1.1.
-#[deprecated(since = "0.1.2", note = "followers no longer merge append frames")]
-#[doc(hidden)]
-pub const APPEND_JOINED_FRAMES_MAX: usize = 16;
-
-/// The total size of the append frames that a follower merged in version 0.1.1.
-#[deprecated(since = "0.1.2", note = "followers no longer merge append frames")]
-#[doc(hidden)]
-pub const APPEND_JOINED_BYTES_MAX: usize = 1 << 20;
-
 /// Initial backoff after a reachable peer refuses an append, for example because its group is not
 /// running yet or its lane is full.
 ///
@@ -259,12 +233,6 @@ pub const HEARTBEATS_ANSWERED_MAX: usize = 65_536;
 /// remain for the network.
 #[doc(hidden)]
 pub const HEARTBEAT_WINDOW_MAX: Duration = Duration::from_millis(10);
-
-/// How long a follower on openraft 0.10.0-alpha.37 waits for its log to be flushed before it
-/// responds to a heartbeat. After this time, the follower acknowledges the heartbeat without
-/// waiting for the flush.
-#[doc(hidden)]
-pub const HEARTBEAT_FLUSH_WAIT: Duration = Duration::from_millis(5);
 
 /// Maximum number of log IDs that a follower may list in a conflict response to help the leader
 /// find the last matching entry. openraft 0.10.2 sends at most 8.

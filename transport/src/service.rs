@@ -43,20 +43,10 @@ pub struct CallContext {
 /// The stream ends when the peer finishes or resets its side, or when the link is lost.
 pub type AppendStreamRequests = BoxStream<'static, Bytes>;
 
-/// Former name of [`AppendStreamRequests`].
-#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamRequests`")]
-#[doc(hidden)]
-pub type SessionRequests = AppendStreamRequests;
-
 /// The replies of an append stream, one for each request and in the same order.
 ///
 /// Yielding a refusal or ending this stream closes the append stream.
 pub type AppendStreamReplies = BoxStream<'static, Result<Bytes, Refusal>>;
-
-/// Former name of [`AppendStreamReplies`].
-#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamReplies`")]
-#[doc(hidden)]
-pub type SessionReplies = AppendStreamReplies;
 
 /// Handles the incoming calls for one group.
 ///
@@ -99,26 +89,6 @@ pub trait Service: Send + Sync + 'static {
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
-        #[expect(
-            deprecated,
-            reason = "existing services implement the deprecated method"
-        )]
-        self.session(context, requests)
-    }
-
-    /// Former name of [`Service::append_stream`]. The default implementation of `append_stream`
-    /// calls this method.
-    ///
-    /// # Errors
-    ///
-    /// See [`Service::append_stream`].
-    #[deprecated(since = "0.1.1", note = "renamed to `append_stream`")]
-    #[doc(hidden)]
-    fn session(
-        &self,
-        context: CallContext,
-        requests: AppendStreamRequests,
-    ) -> Result<AppendStreamReplies, Refusal> {
         drop(requests);
         Err(Refusal::unknown_method(context.method))
     }
@@ -129,23 +99,6 @@ pub trait Service: Send + Sync + 'static {
     /// `head` is the request body that the sender wrote before the snapshot's bytes. Reading from
     /// `body` allows the sender to send more data, so read no faster than the data can be stored.
     fn snapshot_stream(
-        &self,
-        context: CallContext,
-        head: Bytes,
-        body: SnapshotStreamBody,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        #[expect(
-            deprecated,
-            reason = "existing services implement the deprecated method"
-        )]
-        self.transfer(context, head, body)
-    }
-
-    /// Former name of [`Service::snapshot_stream`]. The default implementation of `snapshot_stream`
-    /// calls this method.
-    #[deprecated(since = "0.1.1", note = "renamed to `snapshot_stream`")]
-    #[doc(hidden)]
-    fn transfer(
         &self,
         context: CallContext,
         head: Bytes,

@@ -16,7 +16,6 @@ mod judge;
 mod names;
 mod odd;
 mod paths;
-mod released;
 mod requests;
 mod revocation;
 mod saved;

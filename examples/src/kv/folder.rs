@@ -16,7 +16,6 @@ const LOCK: &str = "lock";
 const DATABASE: &str = "kv.redb";
 const SNAPSHOTS: &str = "snapshots";
 const LOGS: &str = "logs";
-const MOVE_LOGS: &str = "move-logs";
 const GITIGNORE: &str = ".gitignore";
 /// The directory that ext4 and other file systems create in the root of a new volume.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -28,8 +27,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Layout {
-    /// Layout 1: the Raft logs are in the same database as the keys and values. Every release can
-    /// read this layout.
+    /// Layout 1: the Raft logs are in the same database as the keys and values. `kv09` uses this
+    /// layout, and `kv` converts it to layout 2.
     LogsInDatabase,
     /// Layout 2: the logs are in separate files, which makes writes several times faster.
     LogsInFiles,
@@ -211,44 +210,16 @@ impl DataFolder {
         Layout::of(self.stamp.format).unwrap_or(Layout::LogsInDatabase)
     }
 
-    /// Returns whether the Raft logs will be moved from the database into files when the node next
-    /// starts.
-    pub fn is_to_move_logs(&self) -> bool {
-        self.layout() == Layout::LogsInDatabase && self.path.join(MOVE_LOGS).exists()
-    }
-
-    /// Requests that the Raft logs be moved from the database into files when the node next starts.
-    /// After the move, releases that do not support log files refuse to open the directory.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`FolderError::Io`] if the marker file that records the request cannot be written.
-    pub fn move_logs_at_next_start(&self) -> Result<(), FolderError> {
-        let mark = self.path.join(MOVE_LOGS);
-        File::create(&mark).map_err(failed("create", &mark))?;
-        sync_folder(&self.path)
-    }
-
     /// Switches the directory to [`Layout::LogsInFiles`] after all Raft logs have been copied into
     /// files. From then on, the old logs in the database are ignored.
-    pub(super) fn note_moved_logs(&self) -> Result<(), FolderError> {
+    pub(super) fn note_moved_logs(&mut self) -> Result<(), FolderError> {
         let stamp = Stamp {
             format: Layout::LogsInFiles.number(),
             ..self.stamp.clone()
         };
-        write_stamp(&self.path, &stamp)
-    }
-
-    /// Returns whether the database may still contain old copies of Raft logs that were moved into
-    /// files.
-    pub(super) fn has_old_logs(&self) -> bool {
-        self.layout() == Layout::LogsInFiles && self.path.join(MOVE_LOGS).exists()
-    }
-
-    /// Records that the database no longer contains any logs.
-    pub(super) fn note_no_old_logs(&self) -> Result<(), FolderError> {
-        let mark = self.path.join(MOVE_LOGS);
-        fs::remove_file(&mark).map_err(failed("remove", &mark))
+        write_stamp(&self.path, &stamp)?;
+        self.stamp = stamp;
+        Ok(())
     }
 
     /// Returns the directory's path. An application may keep its own files in a subdirectory.

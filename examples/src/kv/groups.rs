@@ -168,7 +168,7 @@ impl Groups {
         let snapshots = self.snapshots.for_machine(&machine);
         let sizes = log.sizes();
         let mut spec = GroupSpec::new(name, GroupId::new(id), raft, log, machine, snapshots);
-        spec.log_sizes = sizes;
+        spec.log_sizes = Some(sizes);
         Ok(spec)
     }
 

@@ -256,16 +256,8 @@ impl Node {
     pub async fn start(config: Config) -> Result<Self, NodeError> {
         let entrance = Entrance::prepare(&config).await?;
         let disk = config.clone();
-        let (mut store, incarnation, snapshots) =
+        let (store, incarnation, snapshots) =
             tokio::task::spawn_blocking(move || open_disk(&disk)).await??;
-        if store.folder().is_to_move_logs() {
-            let groups = store.move_logs().await?;
-            store.close().await?;
-            drop(store);
-            tracing::info!(target: "quicraft::kv", groups, "moved the logs into files");
-            let disk = config.clone();
-            store = tokio::task::spawn_blocking(move || open_store(&disk)).await??;
-        }
         let (transport, http) = entrance.open(incarnation)?;
         let running = Running::start(config, store, transport, snapshots).await?;
         Ok(Self { running, http })

@@ -50,7 +50,7 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns an error if none of the replicas is connected, uses protocol version 6 and has
+    /// Returns an error if none of the replicas is connected and has
     /// reached `purged`, or if the snapshot cannot be stored. It is safe to call again.
     ///
     /// # Cancel safety

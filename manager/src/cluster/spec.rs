@@ -72,9 +72,6 @@ impl ClusterSpec {
 
     /// Gives a family of groups a [replication factor](crate::replication), unless the cluster has
     /// already recorded one for it. [`NewGroup::spread`] describes matching initial groups.
-    ///
-    /// During a rolling upgrade, the factor is recorded once every node supports it. Nodes of
-    /// version 0.1.2 and older cannot join afterwards.
     pub fn with_replication(mut self, family: impl Into<String>, replicas: usize) -> Self {
         self.replication.insert(family.into(), replicas);
         self

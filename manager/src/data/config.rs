@@ -33,8 +33,7 @@ pub enum Timing {
     ///
     /// - Leaders have no lease. [`Group::read`](crate::Group::read) confirms every read with a
     ///   round trip, whatever its policy. **Never make a lease read directly on
-    ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data. Nodes of
-    ///   version 0.1.1 and older must not make lease reads in the same cluster either.
+    ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data.
     /// - A write or read made directly on [`Group::raft`](crate::Group::raft) waits while the
     ///   leader has no quorum, so give it a timeout.
     /// - openraft's `runtime_config()` must not be used to switch the timers back on.
@@ -199,7 +198,8 @@ pub struct RaftManagerConfig {
     /// exceed the limit. Defaults to 128 MiB, and applies to groups that report their log sizes.
     pub backlog_bytes_max: u64,
     /// Whether the cluster switches to a new [release](crate::RaftManager::active_release) by
-    /// itself once every node runs it. Defaults to `false`. Use the same setting on all nodes.
+    /// itself once every node runs it, and likewise to a new
+    /// [protocol version](crate::RaftManager::active_protocol). Defaults to `false`. Use the same setting on all nodes.
     pub activates_releases: bool,
     /// The pause between the routine [comparisons](crate::RaftManager::compare_replicas) that this
     /// node starts in the background, or `None` to start no comparisons at all. Defaults to 30 s, and

@@ -249,7 +249,7 @@ fn write_bad_replicas(f: &mut fmt::Formatter<'_>, group: &GroupRecovery) -> fmt:
         if source == Some(node) {
             f.write_str(
                 ", so the group would continue with A WRONG STATE. Pass a backup, which a \
-                 cluster on protocol version 8 or later prefers to this replica.",
+                 repair prefers to this replica.",
             )?;
         } else {
             f.write_str(", so the group does not continue from it.")?;

@@ -7,10 +7,6 @@
 //! leader of the `meta` group takes over within a few seconds.
 //! [`RaftManager::list_operations`](crate::RaftManager::list_operations) shows the progress, and
 //! [`RaftManager::cancel_operation`](crate::RaftManager::cancel_operation) undoes an operation.
-//!
-//! A cluster records operations once it has [switched](crate::RaftManager::active_protocol) to
-//! protocol version 7. Until then, an interrupted call must be repeated, and a drain is not
-//! persistent.
 
 use serde::{Deserialize, Serialize};
 

@@ -46,12 +46,6 @@ pub enum RestoreOutcome {
         /// The node that has not responded.
         node: u64,
     },
-    /// A voter uses a protocol version before 9, and cannot describe its log. The replica votes, but
-    /// starts no elections.
-    Outdated {
-        /// The node that needs an upgrade.
-        node: u64,
-    },
     /// Two voters have committed different entries. The group waits until only one is connected.
     Diverged {
         /// The two voters, one of which may be the restored node.
@@ -107,11 +101,6 @@ impl fmt::Display for RestoreOutcome {
                 f,
                 "waiting for node {node} to describe its log; if this lasts, see its status, or \
                  stop that node to give up the writes that only it holds"
-            ),
-            Self::Outdated { node } => write!(
-                f,
-                "this node votes, but starts no election, because node {node} is too old to \
-                 describe its log; if no leader is elected, upgrade that node"
             ),
             Self::Diverged {
                 nodes: [one, other],

@@ -71,7 +71,7 @@ mod tests {
     use std::fmt::Debug;
 
     use bytes::BytesMut;
-    use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
+    use quicraft_transport::openraft_010::ValueForm;
     use serde::de::DeserializeOwned;
     use serde::{Deserialize, Serialize};
 
@@ -98,10 +98,13 @@ mod tests {
         value: T,
     }
 
-    /// Asserts that `value` decodes to an equal value after it is encoded for protocol version 4.
+    /// Asserts that `value` decodes to an equal value after it is encoded with MessagePack.
     fn round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
-        let encoder = ValueEncoder::new(ValueForm::Named, 4);
-        let encoded = encoder.encode(&value, usize::MAX, &mut BytesMut::new());
+        let mut bytes = BytesMut::new();
+        let encoded = ValueForm::Named
+            .encoder()
+            .encode(&value, usize::MAX, &mut bytes);
+        assert_eq!(bytes[0], 0, "the tag of MessagePack");
         assert_eq!(encoded.unwrap().1, value);
     }
 

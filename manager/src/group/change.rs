@@ -12,7 +12,6 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{ChangeMembers, RaftTypeConfig};
-use quicraft_transport::openraft_010::compat::MembershipTypes;
 use tokio::time::{Instant, timeout_at};
 
 use super::errors;
@@ -110,7 +109,7 @@ where
         members: ChangeMembers<C::NodeId, C::Node>,
         retain: bool,
         planned: &RaftMetrics<C>,
-    ) -> Result<Option<<C as MembershipTypes>::Stored>, MemberError> {
+    ) -> Result<Option<C::Membership>, MemberError> {
         let raft = &*self.raft;
         raft.timers.check_quorum()?;
 

@@ -74,15 +74,7 @@ pub trait GroupOperations: Any + Send + Sync {
     /// # Cancel safety
     ///
     /// If the future is dropped, the Raft continues to shut down in the background.
-    fn shutdown(&self) -> BoxFuture<'_, Result<(), OperationError>> {
-        #[expect(deprecated, reason = "existing implementations define the old name")]
-        self.shut_down()
-    }
-    /// The former name of [`GroupOperations::shutdown`]. Implementations of the trait must still
-    /// define this method.
-    #[deprecated(since = "0.1.2", note = "renamed to `shutdown`")]
-    #[doc(hidden)]
-    fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>>;
+    fn shutdown(&self) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Asks the group's leader to take one step towards `goal`, and returns the step that was
     /// taken. The leader may be on any node.
     ///
@@ -158,15 +150,7 @@ pub trait GroupOperations: Any + Send + Sync {
     ///
     /// If the future is dropped, the group may or may not be bootstrapped. It is safe to call
     /// again.
-    fn bootstrap(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
-        #[expect(deprecated, reason = "existing implementations define the old name")]
-        self.found(voters)
-    }
-    /// The former name of [`GroupOperations::bootstrap`]. Implementations of the trait must still
-    /// define this method.
-    #[deprecated(since = "0.1.2", note = "renamed to `bootstrap`")]
-    #[doc(hidden)]
-    fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
+    fn bootstrap(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Starts elections in a group that this node has bootstrapped, until the group has its first
     /// leader. Gives up after one election timeout, when openraft's own election timer takes over.
     ///
@@ -255,7 +239,7 @@ where
         })
     }
 
-    fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>> {
+    fn shutdown(&self) -> BoxFuture<'_, Result<(), OperationError>> {
         self.inner.shutdown().boxed()
     }
 
@@ -296,7 +280,7 @@ where
         .boxed()
     }
 
-    fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
+    fn bootstrap(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
         bootstrap::initialize(&self.inner.raft, voters).boxed()
     }
 

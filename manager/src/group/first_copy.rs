@@ -1,30 +1,14 @@
 //! Makes a new member of a group start from a copy of the leader's state (a snapshot). Replaying the
 //! whole log would apply old commands with code that may have changed since.
 
-use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::time::Instant;
 
 use super::local_raft::{LocalRaft, matched};
-use crate::data::change::GroupRefusal;
 use crate::data::health::Vitals;
 use crate::requests::control::{self, halfway_to, method};
-use crate::requests::forward::MemberError;
-
-/// The first protocol version that knows [`GroupRefusal::NoRoomForCopy`].
-const REFUSAL_SINCE: u16 = 8;
-
-/// Returns `error` in a form that a caller with the protocol version `version` can decode.
-pub(super) fn for_version(error: MemberError, version: u16) -> MemberError {
-    match error {
-        MemberError::Refused(GroupRefusal::NoRoomForCopy { .. }) if version < REFUSAL_SINCE => {
-            MemberError::NotNow(error.to_string())
-        }
-        error => error,
-    }
-}
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Makes this leader send a copy to the new member `node`, unless a disk has no room for it.
@@ -59,10 +43,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
     async fn free_bytes_of(&self, node: u64, deadline: Instant) -> Option<u64> {
         let transport = &self.origin.handle;
-        let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline)
+        let vitals: Vitals = control::ask(transport, node, method::VITALS, &(), deadline)
             .await
             .ok()?;
-        Vitals::decode(&reply)?.free_bytes
+        vitals.free_bytes
     }
 
     /// Returns the number of bytes that this leader's disk lacks, if `member` needs a copy that the
@@ -84,20 +68,5 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     fn missing_for_copy(&self) -> Option<u64> {
         let disk = self.log_sizes.as_ref()?.disk();
         disk.missing_for_copies().remove(&self.origin.id)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn older_caller_is_told_to_try_again() {
-        let (leader, missing) = (1, MIB);
-        let refusal = || GroupRefusal::NoRoomForCopy { leader, missing }.into();
-        assert!(matches!(for_version(refusal(), 7), MemberError::NotNow(_)));
-        assert!(matches!(for_version(refusal(), 8), MemberError::Refused(_)));
     }
 }

@@ -12,7 +12,6 @@ use openraft::raft::VoteRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LeaderIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftTerm, RaftVote as _};
-use quicraft_transport::openraft_010::compat::transfer_vote_request;
 use serde::de::value::{Error, U64Deserializer};
 
 use super::LocalRaft;
@@ -108,7 +107,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let leader = LeaderIdOf::<C>::new(term, candidate);
         let is_committed = false;
         let vote = VoteOf::<C>::from_leader_id(leader, is_committed);
-        let request = transfer_vote_request(VoteRequest::new(vote, last_log_id), followed);
+        let request = VoteRequest {
+            leadership_transfer_from: Some(followed),
+            ..VoteRequest::new(vote, last_log_id)
+        };
         Ok(self.vote(request).await?.vote_granted)
     }
 }

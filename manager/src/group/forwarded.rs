@@ -9,7 +9,7 @@ use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, check_decoded, decode_value, sharing,
+    CodecError, ValueForm, check_decoded, decode_value, sharing,
 };
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use serde::Serialize;
@@ -23,12 +23,9 @@ use super::parked::Parked;
 use super::writes::Writer;
 use crate::requests::forward::batch::{Commands, ITEM_BYTES, put_response};
 use crate::requests::forward::{
-    Answer, Awaited, Checked, LAST_WORD, MemberError, Outcome, Submission, Written,
-    answer_bytes_max, fits_log, parked,
+    Answer, Awaited, LAST_WORD, MemberError, Outcome, Submission, Written, answer_bytes_max,
+    fits_log, parked,
 };
-
-/// The first protocol version in which a caller can collect the outcome of a parked proposal.
-const PARKING_SINCE: u16 = 7;
 
 /// The size in bytes of a typical response.
 const RESPONSE_BYTES: usize = 64;
@@ -75,27 +72,22 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     /// Proposes an encoded command, and returns its outcome or the ticket with which it is parked.
     pub(super) async fn propose(
         &self,
-        form: ValueForm,
         from: u64,
-        version: u16,
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let _token = self.unanswered.token();
-        let batch = vec![self.decode(form, &body, self.runs_later_release(from), deadline)?];
+        let batch = vec![self.decode(&body, self.runs_later_release(from), deadline)?];
         drop(body);
 
-        let encoder = self.encoder(form, version);
+        let encoder = self.encoder();
         let outcome = self.write(batch).await.next();
         match outcome.unwrap_or_else(|| Outcome::Ready(Err(MemberError::late()))) {
             Outcome::Ready(written) => encoder.encode(written),
-            Outcome::Parked(awaited, written)
-                if form == ValueForm::Named && version >= PARKING_SINCE =>
-            {
+            Outcome::Parked(awaited, written) => {
                 let later = self.respond_later(written, encoder);
-                self.park(later, awaited, version, deadline).await
+                self.park(later, awaited, deadline).await
             }
-            Outcome::Parked(_, written) => encoder.encode(written.await),
         }
     }
 
@@ -103,7 +95,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     pub(super) async fn propose_many(
         &self,
         from: u64,
-        version: u16,
         batch: Commands,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
@@ -117,7 +108,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         for (position, (time_left, body)) in batch.commands.into_iter().enumerate() {
             let deadline = deadline.min(now + time_left.min(WAIT_MAX));
             deadlines.push(deadline);
-            match self.decode(ValueForm::Named, &body, is_from_later_release, deadline) {
+            match self.decode(&body, is_from_later_release, deadline) {
                 Ok(submission) => valid.push(submission),
                 Err(refusal) => refusals.push((position, refusal)),
             }
@@ -126,7 +117,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         let mut outcomes = self.write(valid).await;
 
         let mut refusals = refusals.iter().peekable();
-        let encoder = self.encoder(ValueForm::Named, version);
+        let encoder = self.encoder();
         let bytes_max = encoder.bytes_max.min(batch.reply_bytes_max);
         let mut reply = BytesMut::with_capacity(count * (ITEM_BYTES + RESPONSE_BYTES));
         let mut response = BytesMut::with_capacity(2 * RESPONSE_BYTES);
@@ -138,7 +129,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
                     Some(Outcome::Ready(written)) => encoder.write(written, &mut response),
                     Some(Outcome::Parked(awaited, written)) => {
                         let later = self.respond_later(written, encoder);
-                        match self.park(later, awaited, version, deadline).await {
+                        match self.park(later, awaited, deadline).await {
                             Ok(bytes) => {
                                 response.extend_from_slice(&bytes);
                                 Ok(())
@@ -156,7 +147,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
             if reply.len() + reserved > bytes_max {
                 reply.truncate(start);
                 let encoded = encoded.map(|()| response.split().freeze());
-                let deferred = self.defer(encoded, version, deadline);
+                let deferred = self.defer(encoded, deadline);
                 put_response(&mut reply, deferred.as_deref());
             }
         }
@@ -190,40 +181,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
 
     fn decode(
         &self,
-        form: ValueForm,
         body: &Bytes,
         is_from_later_release: bool,
         deadline: Instant,
     ) -> Result<Submission<C::D>, Refusal> {
         // The sender checked the size too, but against its own limits.
-        fits_log(self.raft.origin.handle.config(), form, body)
+        fits_log(self.raft.origin.handle.config(), body)
             .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
         let bytes = body.len();
-        let command: C::D = sharing(body, |body| decode_value(form, body)).map_err(undecodable)?;
+        let command: C::D =
+            sharing(body, |body| decode_value(ValueForm::Named, body)).map_err(undecodable)?;
         // This node would propose the command without the fields that its release lacks.
-        if is_from_later_release && form == ValueForm::Named {
+        if is_from_later_release {
             let may_ignore = |_field: &str| false;
             check_decoded(body, &command, may_ignore, &mut BytesMut::new()).map_err(undecodable)?;
         }
         Ok(Submission {
-            command: self.check_for_older_nodes(command)?,
+            command,
             bytes,
             deadline,
         })
-    }
-
-    /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
-    /// made the same check, but it may never have connected to those nodes, and so may not know
-    /// their version.
-    fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
-        let handle = &self.raft.origin.handle;
-        if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
-            return Ok(command);
-        }
-        let will_be_sent = false;
-        let checked = Checked::new(handle, command, will_be_sent)
-            .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()))?;
-        Ok(checked.command)
     }
 
     /// Returns the outcome of each command of `batch`.
@@ -241,9 +218,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         outcomes.into_iter()
     }
 
-    fn encoder(&self, form: ValueForm, version: u16) -> ResponseEncoder {
+    fn encoder(&self) -> ResponseEncoder {
         ResponseEncoder {
-            values: ValueEncoder::new(form, version),
             bytes_max: answer_bytes_max(self.raft.origin.handle.config()),
         }
     }
@@ -262,25 +238,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         &self,
         response: Responding,
         awaited: Awaited,
-        version: u16,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         match self.parked.insert(response, deadline) {
-            Ok(ticket) => Ok(parked(ticket, awaited, version)),
+            Ok(ticket) => Ok(parked(ticket, awaited)),
             Err(response) => response.await,
         }
     }
 
     /// Returns a ticket for a `response` that does not fit into the reply to its batch.
-    fn defer(
-        &self,
-        response: Result<Bytes, Refusal>,
-        version: u16,
-        deadline: Instant,
-    ) -> Result<Bytes, Refusal> {
+    fn defer(&self, response: Result<Bytes, Refusal>, deadline: Instant) -> Result<Bytes, Refusal> {
         let response = self.unanswered.track_future(ready(response));
         match self.parked.insert(response.boxed(), deadline) {
-            Ok(ticket) => Ok(parked(ticket, Awaited::StateMachine, version)),
+            Ok(ticket) => Ok(parked(ticket, Awaited::StateMachine)),
             Err(_) => {
                 let text = "too many responses are waiting to be collected";
                 Err(Refusal::new(RefusalCode::Internal, text))
@@ -292,7 +262,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
 /// Encodes the outcomes of proposals for one caller.
 #[derive(Clone, Copy, Debug)]
 struct ResponseEncoder {
-    values: ValueEncoder,
     bytes_max: usize,
 }
 
@@ -303,7 +272,7 @@ impl ResponseEncoder {
         into: &mut BytesMut,
     ) -> Result<(), Refusal> {
         Answer::from(written)
-            .write(self.values, self.bytes_max, into)
+            .write(self.bytes_max, into)
             .map_err(unsendable_response)
     }
 

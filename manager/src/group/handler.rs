@@ -8,14 +8,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
-use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::change::MembershipChanger;
-use super::first_copy::for_version;
 use super::forwarded::Forwarded;
 use super::leader::LeaderState;
 use super::outputs::{Outputs, Reserved};
@@ -72,32 +70,24 @@ where
     }
 
     /// Handles an encoded request for the group's leader and returns the encoded response.
-    /// `from` is the calling node, and `version` its protocol version. Futures for rare requests are
+    /// `from` is the calling node. Futures for rare requests are
     /// boxed, to keep the future of every proposal small.
     pub(super) async fn handle(
         self: Arc<Self>,
         method: u16,
         from: u64,
-        version: u16,
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let response = match method {
-            method::PROPOSE | method::PROPOSE_NAMED => {
-                let form = method::form(method);
-                return self
-                    .forwarded
-                    .propose(form, from, version, body, deadline)
-                    .await;
+            method::PROPOSE => {
+                return self.forwarded.propose(from, body, deadline).await;
             }
             method::PROPOSE_MANY => {
                 let batch = Commands::decode(body).map_err(|malformed| {
                     Refusal::new(RefusalCode::Undecodable, malformed.to_string())
                 })?;
-                return self
-                    .forwarded
-                    .propose_many(from, version, batch, deadline)
-                    .await;
+                return self.forwarded.propose_many(from, batch, deadline).await;
             }
             method::OUTCOME => return self.forwarded.outcome(&body).boxed().await,
             method::READ_POINT => {
@@ -112,8 +102,7 @@ where
                     .membership
                     .change(&self.reader, goal, keeps_votes, deadline)
                     .boxed()
-                    .await
-                    .map_err(|error| for_version(error, version));
+                    .await;
                 or_refusal(changed).encode()
             }
             method::SET_VOTERS => {
@@ -145,10 +134,7 @@ where
             }
             method::DIGEST => {
                 let step = decoded(&body)?;
-                let response = self
-                    .raft
-                    .participant
-                    .serve_peer(&step, from, version, deadline);
+                let response = self.raft.participant.serve_peer(&step, from, deadline);
                 encoded(&response.boxed().await)
             }
             method::QUERY => return self.query(body, from, deadline).boxed().await,
@@ -265,6 +251,6 @@ where
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let me = self.raft.origin.me();
-        Box::pin(self.handle(method, me, PROTOCOL_VERSION, body, deadline))
+        Box::pin(self.handle(method, me, body, deadline))
     }
 }

@@ -17,7 +17,7 @@ use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
 use quicraft_storage::LogSizes;
-use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
+use quicraft_transport::openraft_010::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use tokio::sync::watch;
@@ -202,10 +202,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Returns the sets of voters. There is one set, except in a joint configuration.
-    pub(crate) fn voter_sets(
-        &self,
-        membership: &<C as MembershipTypes>::Stored,
-    ) -> Vec<BTreeSet<u64>> {
+    pub(crate) fn voter_sets(&self, membership: &C::Membership) -> Vec<BTreeSet<u64>> {
         self.standard
             .get(membership)
             .get_joint_config()
@@ -215,10 +212,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Returns the voters and the learners, each sorted by node ID.
-    pub(super) fn voters_and_learners(
-        &self,
-        membership: &<C as MembershipTypes>::Stored,
-    ) -> (Vec<u64>, Vec<u64>) {
+    pub(super) fn voters_and_learners(&self, membership: &C::Membership) -> (Vec<u64>, Vec<u64>) {
         let membership = self.standard.get(membership);
         let mut voters: Vec<_> = membership
             .get_joint_config()

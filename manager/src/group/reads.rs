@@ -49,11 +49,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     async fn ask_raft(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
         let option = linearizer_option(self.raft.config(), policy, self.raft.silence());
         match self.raft.get_read_linearizer(option).await {
-            #[allow(
-                clippy::redundant_clone,
-                reason = "openraft's alpha returns a reference"
-            )]
-            Ok(linearizer) => Ok(linearizer.read_log_id().clone()),
+            Ok(linearizer) => Ok(linearizer.read_log_id()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Err(errors::of_redirect(&self.raft, &to))
             }

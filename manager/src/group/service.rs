@@ -75,7 +75,7 @@ where
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        if context.method < method::PROPOSE {
+        if context.method < method::FIRST {
             return self.protocol.call(context, body);
         }
         if context.method == method::READ_POINT {
@@ -95,13 +95,7 @@ where
             };
             let from = context.from.node().get();
             handler
-                .handle(
-                    context.method,
-                    from,
-                    context.version,
-                    body,
-                    context.deadline,
-                )
+                .handle(context.method, from, body, context.deadline)
                 .await
         }
         .boxed()

@@ -23,7 +23,6 @@ use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, Snapshot
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::compat::outcome_of;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -182,7 +181,7 @@ where
             .append_entries(request)
             .await
             .map_err(|error| error.to_string())?;
-        if outcome_of::<C>(response, last, end.clone()).is_err() {
+        if response.is_err() {
             return Err("its vote has changed in the meantime".into());
         }
 
@@ -305,8 +304,7 @@ where
         let (leader, last) = self.prepare(takeover).await?;
         let id = LogIdOf::<C>::new(leader.to_committed(), last.next_index());
         let alone = BTreeMap::from([(raft.node_id().clone(), C::Node::of(me))]);
-        #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
-        let entry = C::Entry::new_membership(id, raft.standard.initial(alone).into());
+        let entry = C::Entry::new_membership(id, raft.standard.initial(alone));
         self.commit(&leader, last, vec![entry]).await
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct ReplicaState {
     /// This is `false` while the replica has to catch up after a rejoin or a restore.
     pub(crate) can_vote: bool,
     /// Whether the replica's state is known to differ from that of a majority, or its digest fails.
-    /// Protocol version 8 sends this separately.
+    /// It is sent separately.
     #[serde(skip)]
     pub(crate) is_outvoted: bool,
 }

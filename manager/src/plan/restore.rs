@@ -19,8 +19,6 @@ pub(crate) enum Finding<L> {
     NoVoter,
     /// The node is running, but refuses this node or has not described its replica.
     Silent,
-    /// The node's protocol version cannot describe a replica.
-    Outdated,
     Voter(Replica<L>),
 }
 
@@ -78,7 +76,7 @@ pub(crate) fn decide<L: Ord + Clone>(
                 }
                 Recency::Older | Recency::Same => {}
             },
-            Finding::Absent | Finding::NoVoter | Finding::Outdated => {}
+            Finding::Absent | Finding::NoVoter => {}
         }
     }
 
@@ -103,14 +101,11 @@ pub(crate) fn decide<L: Ord + Clone>(
     });
 
     let others = || newest.voters.iter().copied().filter(|&node| node != me);
-    let outdated = others().find(|node| matches!(findings.get(node), Some(Finding::Outdated)));
     let permission = Permission {
         newest: last,
-        may_campaign: source == me && outdated.is_none(),
+        may_campaign: source == me,
     };
-    let outcome = if let Some(node) = outdated {
-        RestoreOutcome::Outdated { node }
-    } else if source != me && !newest.may_campaign {
+    let outcome = if source != me && !newest.may_campaign {
         RestoreOutcome::AwaitsRestored { node: source }
     } else {
         let missing = others()
@@ -212,10 +207,6 @@ mod tests {
         assert_eq!(
             decided(voter((1, 110)), voter(OWN)),
             (RestoreOutcome::Diverged { nodes: [2, 1] }, None)
-        );
-        assert_eq!(
-            decided(Finding::Outdated, voter(OWN)),
-            (RestoreOutcome::Outdated { node: 1 }, permitted(OWN, false))
         );
     }
 }

@@ -17,7 +17,7 @@ use openraft::storage::{
 use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig, StorageHelper};
-use quicraft_transport::openraft_010::compat::StandardMembership;
+use quicraft_transport::openraft_010::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo, SnapshotSink as _};
 use quicraft_transport::{GroupId, NodeId};
 
@@ -464,8 +464,7 @@ where
             let index = log.last_log_id.next_index();
             let mut last = LogIdOf::<C>::new(leader.clone(), index);
             let alone = Self::standard()?.initial(BTreeMap::from([(id, C::Node::of(me))]));
-            #[allow(clippy::useless_conversion, reason = "openraft's alpha needs it")]
-            let mut entries = vec![C::Entry::new_membership(last.clone(), alone.into())];
+            let mut entries = vec![C::Entry::new_membership(last.clone(), alone)];
             if let Some(command) = command
                 && let Some(convert) = self.command
             {

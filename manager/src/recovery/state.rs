@@ -120,7 +120,7 @@ pub(super) fn recovered(
 /// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not
 /// in the cluster.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {
-    state.is_restored = state.release.is_some();
+    state.is_restored = true;
     if let Some(replication) = &mut state.replication {
         replication.vacating.clear();
         replication.is_paused = false;

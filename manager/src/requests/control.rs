@@ -21,9 +21,6 @@ use crate::{GroupName, MetaRefusal};
 /// The reserved group ID that addresses a node's control service.
 pub(crate) const CONTROL: GroupId = GroupId::new(u64::MAX);
 
-/// The first protocol version with the `CONDITION` and `SIZES` methods, and joint changes.
-const CONTROLLER_SINCE: u16 = 7;
-
 /// The methods of a node's control service.
 pub(crate) mod method {
     /// Asks a node which cluster it belongs to, and what that cluster knows about the caller. The
@@ -58,9 +55,8 @@ pub(crate) mod method {
     pub(crate) const BACKUP_CONTENTS: u16 = 12;
     /// Asks the node to become the only voter of groups that have lost their majority.
     pub(crate) const TAKE_OVER: u16 = 13;
-    /// Asks for the node's health and for the groups that it leads with a quorum.
-    pub(crate) const HEALTH: u16 = 16;
-    /// Like [`HEALTH`], but the response also has the node's [`Condition`](crate::observation::peers::Condition).
+    /// Asks for the node's health, for the groups that it leads with a quorum, and for its
+    /// [`Condition`](crate::observation::peers::Condition).
     pub(crate) const CONDITION: u16 = 17;
     /// Protocol rule M19: asks for the node's [`Vitals`](crate::health::Vitals).
     pub(crate) const VITALS: u16 = 18;
@@ -167,12 +163,6 @@ pub(crate) fn is_before(handle: &TransportHandle, node: u64, version: u16) -> bo
     }
     let peer_version = handle.peer(node).version();
     peer_version.is_some_and(|peer_version| peer_version < version)
-}
-
-/// Returns whether `node` is known to use an earlier protocol version than 7, which added the
-/// requests of the controller.
-pub(crate) fn is_outdated(handle: &TransportHandle, node: u64) -> bool {
-    is_before(handle, node, CONTROLLER_SINCE)
 }
 
 /// Returns `deadline`, shortened if necessary so that it is at most `limit` from now.

@@ -1,12 +1,11 @@
 //! Reports the state of a node and of its cluster.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quicraft_manager::health::Health;
-use quicraft_manager::{ClusterStatus, GroupName, MetaState};
+use quicraft_manager::{ClusterStatus, GroupName};
 use tokio::time::Instant;
 
 use super::{Node, Topology};
@@ -65,16 +64,6 @@ impl Node {
     /// Returns the cluster's members and shards, as this node last heard of them.
     pub fn topology(&self) -> Topology {
         Topology::of(&self.host().meta.state())
-    }
-
-    /// Returns the stored state of the `meta` group.
-    #[deprecated(
-        since = "0.1.4",
-        note = "use `topology`, or `manager().cluster_state()`"
-    )]
-    #[doc(hidden)]
-    pub fn cluster(&self) -> Arc<MetaState> {
-        self.host().meta.state()
     }
 
     /// Asks every node for its state, and returns the leaders, the replication lag and any

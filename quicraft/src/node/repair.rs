@@ -20,9 +20,6 @@ impl Node {
     /// error if the cluster itself has no majority, which needs a
     /// [recovery](crate::NodeBuilder::recover).
     ///
-    /// A node that has just failed counts as responding until its links time out. In that case, try
-    /// again after a few seconds.
-    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.

@@ -33,8 +33,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if the cluster has no majority for 10 s. If the cluster has never switched
-    /// or held a release, all nodes must be up and use protocol version 6.
+    /// Returns an error if the cluster has no majority for 10 s.
     ///
     /// # Cancel safety
     ///

@@ -19,9 +19,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if `replicas` is 0, if this node does not declare the shards, or if the
-    /// cluster has no majority for 10 s. If the cluster has never switched to a
-    /// [release](crate::NodeBuilder::release) or held a switch back, all nodes must be up and use
-    /// protocol version 6 or later.
+    /// cluster has no majority for 10 s.
     ///
     /// # Cancel safety
     ///
@@ -47,9 +45,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if the cluster has no majority for 10 s. If the cluster has never switched
-    /// to a [release](crate::NodeBuilder::release) or held a switch back, all nodes must be up and use
-    /// protocol version 6 or later.
+    /// Returns an error if the cluster has no majority for 10 s.
     ///
     /// # Cancel safety
     ///

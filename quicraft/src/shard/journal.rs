@@ -199,7 +199,11 @@ mod tests {
                 ids_max: None,
                 is_serving: random % 5 != 0,
             };
-            let format = Format::of(is_checked.then_some(10));
+            let format = if is_checked {
+                Format::Checked
+            } else {
+                Format::Basic
+            };
             tables.header.advance(format, stamp);
             let ids_max = (index > 1_500).then_some(5);
             let response = if is_checked && random % 11 == 0 {

@@ -36,7 +36,7 @@ impl Active {
     /// The value for an entry that does not depend on any switch.
     pub(super) const NONE: Self = Self {
         release: 0,
-        format: Format::Basic,
+        format: Format::Paced,
     };
 
     fn of(manager: &RaftManager) -> Self {

@@ -31,8 +31,6 @@ pub(super) struct Retained {
     bytes: usize,
     /// The shard has dropped the responses before this sequence number.
     acknowledged: u64,
-    /// The newest command that has had a large response.
-    latest: Option<CommandId>,
 }
 
 #[derive(Debug)]
@@ -70,13 +68,8 @@ impl Retained {
         }
     }
 
-    pub(super) const fn latest(&self) -> Option<CommandId> {
-        self.latest
-    }
-
     /// Records a response of `bytes` bytes to the command `id`.
     pub(super) fn insert(&mut self, id: CommandId, bytes: usize, now: Instant) {
-        self.latest = self.latest.max(Some(id));
         if id.sequence < self.acknowledged {
             return;
         }

@@ -17,7 +17,6 @@ use super::limits::TIMEOUT;
 use super::payload::INLINE_BYTES;
 use super::retained::{Retained, Step};
 use super::state::ShardMachine;
-use super::time::has_time;
 
 /// The part of a node that its sessions use.
 pub(crate) trait Managed: fmt::Debug + Send + Sync {
@@ -86,7 +85,7 @@ impl Session {
 
         let step = retained.step(client.oldest_in_flight(), now);
         if step == Step::Release
-            && let Some(origin) = self.releasing_origin(&retained)
+            && let Some(origin) = self.releasing_origin()
         {
             retained.acknowledge(origin.oldest);
             detach(runtime, Arc::clone(self).send_release(origin));
@@ -96,28 +95,14 @@ impl Session {
         step != Step::Replace
     }
 
-    /// Returns the origin of a command that acknowledges the `retained` responses, and that the shard never
+    /// Returns the origin of a command that acknowledges the retained responses, and that the shard never
     /// applies.
-    fn releasing_origin(&self, retained: &Retained) -> Option<Origin> {
-        let Opened { client, node, .. } = self.opened.get()?;
-        let cluster = node.upgrade()?.manager().cluster_state().ok()?;
-        if has_time(&cluster) {
-            let reservation = client.reserve().ok()?;
-            return Some(Origin {
-                id: reservation.id(),
-                oldest: reservation.oldest(),
-                request: Some(Request::ALWAYS_REFUSED),
-            });
-        }
-
-        // Entries in format 1 have no request IDs, so repeat a command ID, which the shard does not
-        // apply again. It would be applied if a repair had lost the original command, but a cluster
-        // that writes format 1 has no repairs.
-        let id = retained.latest()?;
+    fn releasing_origin(&self) -> Option<Origin> {
+        let reservation = self.opened.get()?.client.reserve().ok()?;
         Some(Origin {
-            id,
-            oldest: id.sequence,
-            request: None,
+            id: reservation.id(),
+            oldest: reservation.oldest(),
+            request: Some(Request::ALWAYS_REFUSED),
         })
     }
 
@@ -147,7 +132,7 @@ impl Drop for Session {
         let Ok(group) = node.manager().placed::<Types>(client.group()) else {
             return;
         };
-        let Some(origin) = self.releasing_origin(&self.retained()) else {
+        let Some(origin) = self.releasing_origin() else {
             return;
         };
 
@@ -163,7 +148,7 @@ fn empty_command(origin: Origin) -> Command {
     Command::new(Parts {
         origin,
         release: 0,
-        format: Format::Basic,
+        format: Format::Paced,
         author: None,
         stamp: Stamp::default(),
         value: &[],

@@ -106,7 +106,6 @@ impl Supervisor {
         let timers = Timers {
             group,
             manager,
-            meta: &self.host.meta,
             clock: &self.clock,
             due: published.due.subscribe(),
         };

@@ -15,7 +15,7 @@ use quicraft_transport::openraft_010::LargeValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Format, Origin, Response, Stamp, Time};
+use super::entry::{Format, Origin, Response, Stamp, Time, old_formats};
 use super::pace::Pace;
 use super::requests::{Requests, Usage};
 use crate::Digest;
@@ -71,10 +71,8 @@ impl Header {
                 self.pace = Some(pace);
                 Some(pace.time)
             }
-            Time::Plain(time) if self.pace.is_none() => Some(time.get()),
-            // Ignore a plain time once the shard uses format 3. A new leader may have stamped the
-            // entry before it knew of the switch.
-            Time::Plain(_) | Time::None => None,
+            Time::Plain(time) => old_formats::applied_time(time, self.pace.as_ref()),
+            Time::None => None,
         };
 
         self.tick();
@@ -206,7 +204,7 @@ impl Tables {
         let sessions = encode(&self.sessions)?;
 
         Ok(Box::new(move |output: &mut dyn Write| {
-            // Without a header, nodes that only know format 1 can still load the snapshot.
+            // A shard that has applied nothing with a time has no header.
             if header != Header::default() {
                 output.write_all(&HAS_HEADER.to_le_bytes())?;
                 write_section(encode(&header)?, output)?;

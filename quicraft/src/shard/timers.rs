@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quicraft_manager::{Group, Meta, RaftManager, RequestError};
+use quicraft_manager::{Group, RaftManager, RequestError};
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -19,7 +19,7 @@ use super::read_marker::Marker;
 use super::releases::{Active, commit_marker};
 use super::slot::Replica;
 use super::state::ShardMachine;
-use super::time::{ShardClock, estimate, has_time};
+use super::time::{ShardClock, estimate};
 
 /// How often a leader that cannot read the cluster's time checks whether a command has started the
 /// shard's time.
@@ -90,7 +90,6 @@ impl Replica {
 pub(super) struct Timers<'a> {
     pub(super) group: &'a Group<Types, ShardMachine>,
     pub(super) manager: &'a RaftManager,
-    pub(super) meta: &'a Meta,
     pub(super) clock: &'a ShardClock,
     /// The time of the next timer. A change is signalled only if it makes that time earlier.
     pub(super) due: watch::Receiver<Option<u64>>,
@@ -112,18 +111,6 @@ impl Timers<'_> {
             self.group.leadership_change(None).await;
             return;
         };
-
-        if !self.clock.is_running() {
-            tracing::warn!(
-                target: "quicraft::node",
-                shard = %self.group.name(),
-                "timers cannot fire until the cluster has switched to a release; upgrade all nodes, \
-                 and call activate_release"
-            );
-            let mut changes = self.meta.changes();
-            drop(changes.wait_for(|cluster| has_time(cluster)).await);
-            return;
-        }
 
         let corrected = self.manager.clock().corrected();
         let Some(due) = *self.due.borrow_and_update() else {

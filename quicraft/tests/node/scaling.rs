@@ -183,9 +183,7 @@ async fn wrong_settings_are_explained() {
 
 #[tokio::test]
 async fn factor_changes_on_a_running_cluster_unless_rebalancing_is_paused() {
-    // Like a cluster from 0.1.2, this one has not recorded a release.
-    let upgraded = |node| everywhere(node).configure_manager(|it| it.activates_releases = false);
-    let cluster = TestCluster::start(4, upgraded).await.unwrap();
+    let cluster = TestCluster::start(4, everywhere).await.unwrap();
     let node = cluster.node(1);
     increment_all(node).await;
     node.pause_rebalancing(true).await.unwrap();

@@ -401,16 +401,12 @@ async fn restore_is_visible_and_fencing_tokens_keep_rising() {
     cluster.shutdown().await.unwrap();
 }
 
-/// A cluster that has never recorded a release may still have nodes that cannot read a time.
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_without_a_release_has_no_time_until_it_switches() {
-    let older = |node| alarms(node).configure_manager(|config| config.activates_releases = false);
-    let cluster = TestCluster::start(1, older).await.unwrap();
+async fn cluster_that_activates_no_release_has_timers_and_request_ids() {
+    let manual = |node| alarms(node).configure_manager(|config| config.activates_releases = false);
+    let cluster = TestCluster::start(1, manual).await.unwrap();
     let node = cluster.node(1);
-    assert_eq!(set(node, HOUR).await.time, SystemTime::UNIX_EPOCH);
-    let error = shard(node).propose_once("id", None).await.unwrap_err();
-    assert_error(&error, ErrorKind::Rejected, "call activate_release");
-    node.activate_release().await.unwrap();
+    assert!(set(node, Duration::ZERO).await.time > SystemTime::UNIX_EPOCH);
     fired(node, 1).await;
     shard(node).propose_once("id", None).await.unwrap();
     cluster.shutdown().await.unwrap();

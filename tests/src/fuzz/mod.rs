@@ -21,8 +21,8 @@ pub use handshake::{confirm, hello, welcome};
 pub use identity::{identity, identity_uri, now};
 pub use life::life;
 pub use raft_messages::{
-    append, append_named, append_reply, leader_transfer, leader_transfer_reply, snapshot_head,
-    snapshot_offer, snapshot_offer_reply, snapshot_reply, vote, vote_reply,
+    append, append_reply, leader_transfer, leader_transfer_reply, snapshot_head, snapshot_offer,
+    snapshot_offer_reply, snapshot_reply, vote, vote_reply,
 };
 
 /// A fuzz target and its name, which is also the name of its wrapper and its corpus.
@@ -32,7 +32,6 @@ pub type Target = (&'static str, fn(&[u8]) -> bool);
 pub const TARGETS: &[Target] = &[
     ("admission", admission),
     ("append", append),
-    ("append_named", append_named),
     ("append_reply", append_reply),
     ("close_text", close_text),
     ("confirm", confirm),

@@ -16,7 +16,7 @@ fn message(message: RaftMessage, data: &[u8]) -> bool {
         return false;
     };
     // In the named encoding the input may omit a field, which re-encoding adds.
-    let may_grow = message == RaftMessage::AppendNamed;
+    let may_grow = matches!(message, RaftMessage::Append | RaftMessage::SnapshotHead);
     assert!(may_grow || once.len() <= data.len(), "{message:?} grew");
     assert_eq!(again(&once), Some(once.clone()), "{message:?} changed");
     true
@@ -39,7 +39,6 @@ macro_rules! targets {
 
 targets! {
     append, Append;
-    append_named, AppendNamed;
     append_reply, AppendReply;
     vote, Vote;
     vote_reply, VoteReply;

@@ -43,17 +43,14 @@ fn calls(cluster: &ManagedCluster, from: u64, to: u64) -> u64 {
 
 /// Protocol rule M2: a batch has up to 64 commands.
 #[tokio::test(start_paused = true)]
-async fn forwarded_proposals_share_calls_unless_the_link_has_an_older_protocol() {
-    for (version, expected) in [(8, 4..=6), (7, 200..=202)] {
-        let mut spec = ManagedSpec::without_groups(3, ROUND_TRIP);
-        spec.versions.insert(2, Versions::new(3, version).unwrap());
-        let cluster = ManagedCluster::with_group_in(spec, &[1, 2, 3]).await;
-        cluster.write(2, "first").await;
-        let before = calls(&cluster, 2, 1);
-        burst(&cluster, 2, "forwarded").await;
-        let made = calls(&cluster, 2, 1) - before;
-        assert!(expected.contains(&made), "version {version}: {made} calls");
-    }
+async fn forwarded_proposals_share_calls() {
+    let spec = ManagedSpec::without_groups(3, ROUND_TRIP);
+    let cluster = ManagedCluster::with_group_in(spec, &[1, 2, 3]).await;
+    cluster.write(2, "first").await;
+    let before = calls(&cluster, 2, 1);
+    burst(&cluster, 2, "forwarded").await;
+    let made = calls(&cluster, 2, 1) - before;
+    assert!((4..=6).contains(&made), "{made} calls");
 }
 
 #[tokio::test(start_paused = true)]

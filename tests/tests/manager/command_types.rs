@@ -16,10 +16,6 @@ const ID: CommandId = CommandId {
     sequence: 1,
 };
 
-fn node_3_on_version_4(spec: &mut ManagedSpec) {
-    spec.versions.insert(3, Versions::new(3, 4).unwrap());
-}
-
 /// Proposes `command` on the leader and on a follower, and asserts that every node applies
 /// `expected` both times.
 async fn all_apply(
@@ -73,15 +69,6 @@ async fn command_that_no_encoding_preserves_is_refused() {
     for command in [Command::Set(Cell::Large(1)), Command::Count(u128::MAX)] {
         is_refused(&nodes, &groups, command, "serde_json").await;
     }
-}
-
-/// Protocol rule R19: the commands that protocol version 4 can represent are still accepted.
-#[tokio::test(start_paused = true)]
-async fn command_that_needs_json_is_refused_while_a_node_uses_version_4() {
-    let (nodes, groups) = TypedCluster::with_group(node_3_on_version_4).await;
-    is_refused(&nodes, &groups, BLOB, "upgrade").await;
-    let clear = Command::Clear(Some(None));
-    all_apply(&nodes, &groups, clear.clone(), clear).await;
 }
 
 /// Protocol rule R19: openraft's `client_write` cannot be refused, so the leader reports the entry
@@ -221,17 +208,14 @@ async fn each_command_of_a_batch_gets_its_own_response_whatever_the_others_are()
     assert_eq!(nodes.applied(1).len(), 1 + lengths.len());
 }
 
-/// Protocol rule R19: protocol version 4 has no encoding that distinguishes this response from
-/// `None`.
+/// Protocol rule R19: MessagePack does not distinguish this response from `None`.
 #[tokio::test(start_paused = true)]
-async fn optional_json_null_reaches_only_a_caller_that_can_decode_it() {
-    let (nodes, groups) = TypedCluster::with_group(node_3_on_version_4).await;
+async fn optional_json_null_reaches_the_caller() {
+    let (nodes, groups) = TypedCluster::with_group(|_| {}).await;
     let command = Command::Respond(ResponseKind::Null);
-    let propose = |node: usize| groups[node - 1].propose(command.clone(), once().idempotent());
-    let response = propose(2).await.unwrap().response;
+    let response = groups[1].propose(command, once()).await.unwrap().response;
     assert_eq!(response, Response::Value(Some(serde_json::Value::Null)));
-    assert!(propose(3).await.unwrap_err().is_unknown());
-    assert_eq!(nodes.applied(1)[1..], ["Respond(Null)"; 2]);
+    assert_eq!(nodes.applied(1)[1..], ["Respond(Null)"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -310,7 +310,6 @@ async fn new_family_includes_a_node_that_is_added_concurrently() {
     let family = ShardFamily::new("orders", 1).unwrap();
     for delay in (0..12).map(|step| step * ROUND_TRIP / 2) {
         let mut cluster = ManagedCluster::of(3, 0).await;
-        cluster.manager(1).activate_release(soon()).await.unwrap();
         cluster.begin(4).await;
         let create = async {
             sleep(delay).await;

@@ -334,7 +334,6 @@ async fn returning_holder_of_abandoned_writes_stops_and_keeps_them() {
 async fn repair_takes_over_a_replica_whose_restore_is_being_finished() {
     for delay in (0..3_000).step_by(500) {
         let mut cluster = ManagedCluster::of(5, 0).await;
-        cluster.manager(1).activate_release(soon()).await.unwrap();
         let backup = cluster.back_up(2).await;
         let group = NewGroup::new(orders(0), [1, 2]);
         cluster.create(1, group).await.unwrap();

@@ -205,9 +205,7 @@ async fn invalid_changes_are_refused_and_leave_the_cluster_unchanged() {
 #[tokio::test(start_paused = true)]
 async fn failed_addition_names_a_refusal_that_is_no_longer_recent() {
     let mut spec = ManagedSpec::new(1..=3, 1);
-    let versions = |node| (node, Versions::new(7, 8).unwrap());
-    spec.versions = (1..=3).map(versions).collect();
-    spec.versions.insert(4, Versions::new(3, 6).unwrap());
+    spec.versions.insert(4, Versions::new(11, 12).unwrap());
     let mut cluster = ManagedCluster::formed(spec).await;
     cluster.begin(4).await;
     let error = add_absent(&cluster, 1, 4, 90 * SECOND).await;

@@ -132,14 +132,11 @@ impl Kind {
         points.completed()
     }
 
-    /// Crashes node 2 at `point` while it drives the change. Repeats the call on node 3 unless the
-    /// change `is_recorded`. Returns whether the change reached `point`.
-    async fn kill_at(self, point: Point, seed: u64, is_recorded: bool) -> bool {
+    /// Crashes node 2 at `point` while it drives the change. Repeats the call on node 3 if
+    /// `is_repeated`. Returns whether the change reached `point`.
+    async fn kill_at(self, point: Point, seed: u64, is_repeated: bool) -> bool {
         println!("{self:?} is interrupted at {point:?}");
         let mut cluster = self.cluster(seed).await;
-        if is_recorded {
-            cluster.manager(1).activate_release(soon()).await.unwrap();
-        }
         let (load, points) = (cluster.load(), Breakpoints::at([point]));
         load.more(10).await;
         tokio::select! {
@@ -150,11 +147,11 @@ impl Kind {
                 return false;
             }
         }
-        if is_recorded {
-            until!(!cluster.node(3).state().operations.ended.is_empty());
-        } else {
+        if is_repeated {
             let again = self.start(&cluster, 3, change());
             again.ended().await.unwrap().unwrap();
+        } else {
+            until!(!cluster.node(3).state().operations.ended.is_empty());
         }
         cluster.begin(2).await;
         self.completed(&cluster).await;
@@ -163,14 +160,14 @@ impl Kind {
         true
     }
 
-    async fn kill_at_every_point(self, is_recorded: bool) {
+    async fn kill_at_every_point(self, is_repeated: bool) {
         let points = self.points().await;
         assert!(points.len() >= 2, "{points:?}");
         for point in points {
             let mut is_reached = false;
             // A single run may miss a point between two checks of a learner's progress.
             for seed in 1..=3 {
-                is_reached = is_reached || self.kill_at(point, seed, is_recorded).await;
+                is_reached = is_reached || self.kill_at(point, seed, is_repeated).await;
             }
             assert!(is_reached || point.0 == ChangeStep::AwaitLag, "{point:?}");
         }
@@ -179,32 +176,32 @@ impl Kind {
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_addition_is_completed_by_another_node() {
-    Kind::Add.kill_at_every_point(false).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn interrupted_removal_is_completed_by_another_node() {
-    Kind::Remove.kill_at_every_point(false).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn recorded_addition_is_completed_without_its_caller() {
     Kind::Add.kill_at_every_point(true).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn recorded_removal_is_completed_without_its_caller() {
+async fn interrupted_removal_is_completed_by_another_node() {
     Kind::Remove.kill_at_every_point(true).await;
 }
 
 #[tokio::test(start_paused = true)]
+async fn recorded_addition_is_completed_without_its_caller() {
+    Kind::Add.kill_at_every_point(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recorded_removal_is_completed_without_its_caller() {
+    Kind::Remove.kill_at_every_point(false).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn interrupted_demotion_is_completed_by_another_node() {
-    Kind::Demote.kill_at_every_point(false).await;
+    Kind::Demote.kill_at_every_point(true).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_address_change_is_completed_by_another_node() {
-    Kind::Move.kill_at_every_point(false).await;
+    Kind::Move.kill_at_every_point(true).await;
 }
 
 /// The changes above take every step, with two exceptions. `Settle` requires a leader to crash

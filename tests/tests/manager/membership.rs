@@ -3,7 +3,6 @@
 
 use GroupStep::{AddLearner, AwaitLag, Demote, Done, MoveLeader, Promote, Remove, SetNode, Settle};
 use openraft::ChangeMembers;
-use quicraft_transport::openraft_010::compat::is_alpha;
 
 use super::*;
 
@@ -166,8 +165,8 @@ async fn new_leader_completes_an_interrupted_promotion() {
         joint.await.unwrap();
         cluster.isolate(leader);
     });
-    // openraft 0.10.2 promotes a single voter without a joint configuration.
-    assert_eq!(steps.ends_with(&[Settle, Done]), is_alpha::<TypeConfig>());
+    // openraft promotes a single voter without a joint configuration.
+    assert!(!steps.ends_with(&[Settle, Done]));
     cluster.heal();
     cluster.settled(&[1, 2, 3, 4], &[]).await;
     cluster.leader().await;

@@ -6,13 +6,6 @@ use super::killed_changes::Breakpoints;
 use super::zones::adaptive;
 use super::*;
 
-/// Forms a cluster that records its operations.
-async fn recording(spec: ManagedSpec) -> ManagedCluster {
-    let cluster = ManagedCluster::formed(spec).await;
-    cluster.manager(1).activate_release(soon()).await.unwrap();
-    cluster
-}
-
 /// Returns the outcome of each operation that node 1 knows, oldest first.
 fn outcomes(cluster: &ManagedCluster) -> Vec<Option<Outcome>> {
     let operations = cluster.manager(1).list_operations().unwrap();
@@ -26,7 +19,7 @@ fn leads_any(cluster: &ManagedCluster, node: u64) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn addition_names_the_missing_node_after_its_caller_has_given_up() {
-    let cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 2)).await;
     let (manager, options) = (cluster.manager(1), ChangeOptions::until(soon()));
     let added = manager.add_node(cluster.record(4), GroupSelection::All, &options);
     assert_matches!(added.await, Err(ClusterError::NotSeated { .. }));
@@ -36,7 +29,7 @@ async fn addition_names_the_missing_node_after_its_caller_has_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn addition_of_a_node_that_never_starts_is_reported_and_can_be_cancelled() {
-    let cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 2)).await;
     let (manager, record) = (cluster.manager(1), cluster.record(4));
     let add =
         |it: RaftManager| async move { it.add_node(record, GroupSelection::All, &change()).await };
@@ -59,7 +52,7 @@ async fn addition_of_a_node_that_never_starts_is_reported_and_can_be_cancelled()
 
 #[tokio::test(start_paused = true)]
 async fn removal_can_be_cancelled_until_the_node_is_leaving() {
-    let cluster = recording(ManagedSpec::new(1..=4, 2)).await;
+    let cluster = ManagedCluster::formed(ManagedSpec::new(1..=4, 2)).await;
     let remove_until = async |point| {
         let points = Breakpoints::at([point]);
         let options = points.options();
@@ -89,7 +82,7 @@ async fn removal_can_be_cancelled_until_the_node_is_leaving() {
 #[tokio::test(start_paused = true)]
 async fn drain_lasts_until_the_node_restarts() {
     let spec = adaptive("", 3, 6).with_manager(|it| it.balances_leaders = true);
-    let mut cluster = recording(spec).await;
+    let mut cluster = ManagedCluster::formed(spec).await;
     cluster
         .manager(1)
         .drain_node(3, false, soon())
@@ -108,7 +101,7 @@ async fn drain_lasts_until_the_node_restarts() {
 
 #[tokio::test(start_paused = true)]
 async fn next_node_can_be_drained_as_soon_as_the_previous_one_is_ready() {
-    let mut cluster = recording(adaptive("", 3, 2)).await;
+    let mut cluster = ManagedCluster::formed(adaptive("", 3, 2)).await;
     for node in [1, 2, 3] {
         cluster
             .manager(node)
@@ -122,7 +115,7 @@ async fn next_node_can_be_drained_as_soon_as_the_previous_one_is_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn drain_of_an_unknown_or_indispensable_node_is_refused() {
-    let mut cluster = recording(ManagedSpec::new(1..=3, 2)).await;
+    let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 2)).await;
     let manager = cluster.manager(1).clone();
     let drain = async |node, is_forced| manager.drain_node(node, is_forced, soon()).await.map(drop);
     assert_matches!(drain(9, true).await, Err(ClusterError::Refused(_)));
@@ -142,7 +135,7 @@ async fn drain_of_an_unknown_or_indispensable_node_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn only_one_of_two_concurrent_drains_is_approved() {
-    let cluster = recording(adaptive("", 3, 2)).await;
+    let cluster = ManagedCluster::formed(adaptive("", 3, 2)).await;
     let drain = |node| cluster.manager(node).drain_node(node, false, soon());
     let (first, second) = tokio::join!(drain(2), drain(3));
     let (Ok(_), Err(refused)) = (match first.is_ok() {
@@ -156,7 +149,7 @@ async fn only_one_of_two_concurrent_drains_is_approved() {
 
 #[tokio::test(start_paused = true)]
 async fn replacement_that_has_not_started_does_not_count_as_a_voter() {
-    let mut cluster = recording(adaptive("", 3, 2)).await;
+    let mut cluster = ManagedCluster::formed(adaptive("", 3, 2)).await;
     cluster.crash(3);
     let (manager, options) = (cluster.manager(1), ChangeOptions::until(soon()));
     let replaced = manager.replace_node(3, cluster.record(4), &options).await;
@@ -167,7 +160,7 @@ async fn replacement_that_has_not_started_does_not_count_as_a_voter() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_connects_the_others_cannot_be_drained_from_any_node() {
-    let cluster = recording(adaptive("", 3, 2)).await;
+    let cluster = ManagedCluster::formed(adaptive("", 3, 2)).await;
     cluster.cut(1, 3);
     let is_led_by_2 = |it: &GroupStatus| it.leader == Some(2);
     until!(
@@ -190,7 +183,7 @@ async fn node_that_connects_the_others_cannot_be_drained_from_any_node() {
 
 #[tokio::test(start_paused = true)]
 async fn groups_count_as_served_while_their_leaders_move() {
-    let cluster = recording(adaptive("", 3, 4)).await;
+    let cluster = ManagedCluster::formed(adaptive("", 3, 4)).await;
     // A node that is still starting does not vouch for a group that has no leader.
     until!(cluster.nodes().all(|node| node.manager.health().is_ready()));
     let moves = async {
@@ -216,7 +209,7 @@ async fn groups_count_as_served_while_their_leaders_move() {
 
 #[tokio::test(start_paused = true)]
 async fn replacement_never_gives_one_of_three_zones_two_votes() {
-    let mut cluster = recording(adaptive("abca", 3, 2)).await;
+    let mut cluster = ManagedCluster::formed(adaptive("abca", 3, 2)).await;
     cluster.begin(4).await;
     until!((1..=3).all(|it| cluster.node(1).state().zone(it).is_some()));
     let mut seen = BTreeSet::new();
@@ -235,22 +228,21 @@ async fn replacement_never_gives_one_of_three_zones_two_votes() {
     assert_eq!(seen, [[1, 2, 3].into(), [2, 3, 4].into()].into());
 }
 
-/// A link outlives its peer by the idle timeout, which in this cluster is longer than a repair
-/// waits.
+/// A link outlives its peer by the idle timeout, which is longer than a request to a node may take.
 #[tokio::test(start_paused = true)]
-async fn repair_asks_to_be_repeated_if_a_lost_node_has_just_failed() {
-    let mut cluster = recording(ManagedSpec::new(1..=3, 0)).await;
+async fn repair_waits_for_the_links_of_a_dead_node_but_not_of_a_running_one() {
+    let mut cluster = ManagedCluster::of(3, 0).await;
     // Crash a follower, because an election could delay the repair until the link has closed.
     let failed = if leads_any(&cluster, 3) { 2 } else { 3 };
-    cluster.crash_all(&[failed]);
     let lost = [failed].into();
+    let (refusal, took) = timed(cluster.manager(1).plan_repair(&lost, None, soon())).await;
+    assert_says(refusal.unwrap_err(), "is still connected");
+    assert!(
+        took < 2 * cluster.manager(1).config().ask_timeout,
+        "{took:?}"
+    );
+
+    cluster.crash_all(&[failed]);
     let manager = cluster.manager(1);
-
-    let refusal = manager.plan_repair(&lost, None, soon()).await.unwrap_err();
-    assert_says(&refusal, "has just failed, try again");
-
-    for node in cluster.nodes() {
-        node.link_down(failed).await;
-    }
     manager.plan_repair(&lost, None, soon()).await.unwrap();
 }

@@ -1,6 +1,7 @@
 //! The manager tracks the lowest application release in the cluster as nodes are upgraded, added
 //! and removed.
 
+use quicraft_manager::{Inspector, MetaCommand, MetaReply, MetaState};
 use quicraft_transport::frame::{PROTOCOL_VERSION, Versions};
 use tokio::sync::broadcast::Receiver;
 
@@ -58,12 +59,12 @@ async fn lowest_release_rises_when_the_last_node_is_upgraded() {
     announced(&mut events, 2).await;
 }
 
-/// Forms a cluster of three nodes that run `release` with protocol version 6.
-async fn on_protocol_6(release: u64) -> ManagedCluster {
+/// Forms a cluster of three nodes that run `release` with protocol version 9.
+async fn on_protocol_9(release: u64) -> ManagedCluster {
     let mut spec = ManagedSpec::new(1..=3, 1).with_manager(|it| it.activates_releases = true);
     spec.releases = (1..=4).map(|node| (node, release)).collect();
     spec.versions = (1..=4)
-        .map(|node| (node, Versions::new(3, 6).unwrap()))
+        .map(|node| (node, Versions::new(9, 9).unwrap()))
         .collect();
     ManagedCluster::formed(spec).await
 }
@@ -81,8 +82,9 @@ async fn upgrade_protocol(cluster: &mut ManagedCluster, nodes: &[u64]) -> Option
 
 #[tokio::test(start_paused = true)]
 async fn protocol_switches_with_the_last_node_and_then_keeps_older_nodes_out() {
-    let mut cluster = on_protocol_6(1).await;
-    assert_eq!(upgrade_protocol(&mut cluster, &[1, 2]).await, None);
+    // The application needs no release number for that.
+    let mut cluster = on_protocol_9(0).await;
+    assert_eq!(upgrade_protocol(&mut cluster, &[1, 2]).await, Some(9));
     let active = upgrade_protocol(&mut cluster, &[3]).await;
     assert_eq!(active, Some(PROTOCOL_VERSION));
     cluster.begin(4).await;
@@ -95,16 +97,49 @@ async fn protocol_switches_with_the_last_node_and_then_keeps_older_nodes_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn protocol_waits_for_the_operator_during_a_hold_or_without_a_release_number() {
+async fn protocol_waits_for_the_operator_during_a_hold() {
     for release in [0, 1] {
-        let mut cluster = on_protocol_6(release).await;
-        if release == 1 {
-            cluster.manager(1).hold_release(soon()).await.unwrap();
-        }
-        assert_eq!(upgrade_protocol(&mut cluster, &[1, 2, 3]).await, None);
+        let mut cluster = on_protocol_9(release).await;
+        cluster.manager(1).hold_release(soon()).await.unwrap();
+        assert_eq!(upgrade_protocol(&mut cluster, &[1, 2, 3]).await, Some(9));
         cluster.manager(2).activate_release(soon()).await.unwrap();
         let active = cluster.manager(2).active_protocol();
         assert_eq!(active, Some(PROTOCOL_VERSION));
+    }
+}
+
+/// Protocol rule M13: the switch needs no setting.
+#[tokio::test(start_paused = true)]
+async fn new_cluster_switches_before_its_bootstrap() {
+    let cluster = ManagedCluster::of(1, 0).await;
+    let state = cluster.node(1).state();
+    assert!(state.protocol >= Some(9) && state.release.is_some());
+}
+
+/// Protocol rule M13. The state is the one that an upgrade of all nodes, or an old backup, leaves.
+#[tokio::test(start_paused = true)]
+async fn older_cluster_switches_to_protocol_9_despite_a_dead_member_and_a_hold() {
+    for (protocol, is_held) in [(None, false), (Some(7), true), (Some(8), true)] {
+        let mut cluster = on_protocol_9(0).await;
+        if is_held {
+            cluster.manager(1).hold_release(soon()).await.unwrap();
+        }
+        cluster.crash(3);
+        let mut old = MetaState::clone(&cluster.node(1).state());
+        let release = old.release;
+        old.protocol = protocol;
+        old.release = release.filter(|_| is_held);
+        let reset = MetaCommand::Reset(Box::new(old));
+        for node in cluster.nodes() {
+            let meta = Inspector::new(&node.manager).meta().unwrap();
+            assert_eq!(meta.apply(&reset), MetaReply::Done);
+        }
+
+        for node in cluster.nodes() {
+            until!(node.state().protocol == Some(9) && node.state().release == release);
+        }
+        cluster.remove(1, 3).await.unwrap();
+        assert_eq!(cluster.manager(1).list_operations().unwrap().len(), 1);
     }
 }
 
@@ -122,7 +157,7 @@ async fn member_that_is_rolled_back_after_the_switch_is_refused_until_it_is_upgr
     let spec = ManagedSpec::new(1..=3, 1).with_manager(|config| config.activates_releases = true);
     let mut cluster = ManagedCluster::formed(spec).await;
     let active = cluster.manager(1).active_protocol().unwrap();
-    let older = Versions::new(3, active - 1).unwrap();
+    let older = Versions::new(active - 1, active - 1).unwrap();
     cluster.spec.versions.insert(3, older);
     cluster.restart(3).await;
     for (node, peer) in [(1, 3), (2, 3), (3, 1), (3, 2)] {

@@ -3,7 +3,6 @@
 use futures_util::future::try_join_all;
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
 use quicraft_transport::link::CallLane;
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use quicraft_transport::{CallError, RefusalCode};
 
 use super::*;
@@ -313,11 +312,11 @@ async fn oversized_command_is_refused() {
 /// different limits.
 #[tokio::test(start_paused = true)]
 async fn oversized_forwarded_command_is_refused() {
-    const PROPOSE: u16 = 0x100;
+    const PROPOSE: u16 = 0x105;
     let cluster = three_voters().await;
     let [leader, follower, _] = cluster.roles().await;
     let (sender, mut body) = (cluster.node(follower), bytes::BytesMut::new());
-    RaftCodec::encode(&Command::new(vec![7; ENTRY_BYTES_MAX]), &mut body).unwrap();
+    body.resize(ENTRY_BYTES_MAX, 0);
     let sent = sender.call(
         leader,
         CallLane::Call,

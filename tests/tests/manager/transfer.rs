@@ -1,8 +1,6 @@
 //! A leadership transfer either reaches its target or returns an error that names the actual
 //! leader.
 
-use quicraft_transport::openraft_010::compat::is_alpha;
-
 use super::*;
 
 /// Asks node `by` for a transfer to node `to`, and returns the reason for which it is refused.
@@ -96,8 +94,6 @@ async fn failed_transfer_names_the_actual_leader() {
     assert!(refusal.is_retryable());
     assert_matches!(refusal, GroupRefusal::NotTransferred { to, leader: Some(actual), .. } => {
         assert_eq!((to, Some(actual)), (target, cluster.status(follower).leader));
-        // On openraft 0.10.2, the former leader campaigns too.
-        assert!(actual == follower || !is_alpha::<TypeConfig>());
     });
 }
 

@@ -210,29 +210,6 @@ async fn leaders_return_to_the_preferred_zone_once_it_is_stable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn zones_wait_for_the_last_upgrade_and_then_keep_old_nodes_out() {
-    let (mut spec, old) = (adaptive("abc", 3, 1), Versions::new(3, 4).unwrap());
-    spec.versions = [(3, old), (4, old)].into();
-    let mut cluster = ManagedCluster::formed(spec).await;
-    let error = set_zone(&cluster, 1, 'a').await.unwrap_err();
-    assert_matches!(error, ClusterError::UpgradeNeeded { node: 3, version } if version == Some(4));
-    // Nodes 1 and 2 keep trying to record their configured zones.
-    sleep(5 * SECOND).await;
-    assert!(cluster.nodes().all(|node| node.state().zones.is_none()));
-    cluster.spec.versions.remove(&3);
-    cluster.restart(3).await;
-    labelled(&cluster).await;
-
-    cluster.begin(4).await;
-    let (manager, options) = (cluster.manager(1), change());
-    let added = manager.add_node(cluster.record(4), GroupSelection::All, &options);
-    assert_matches!(added.await, Err(ClusterError::NotSeated { .. }));
-    let waiting = format!("{:?}", cluster.manager(4).formation());
-    assert_says(waiting, "upgrade the node");
-    assert_eq!(cluster.node(4).state().uid, 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn zone_set_at_run_time_outlasts_a_restart() {
     let mut cluster = ManagedCluster::formed(adaptive("a", 1, 0)).await;
     labelled(&cluster).await;

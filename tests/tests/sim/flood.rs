@@ -96,24 +96,20 @@ async fn a_peer_gets_in_through_a_flood() {
 
 /// Below the soft limit, every handshake gets a full response. The amplification factor slightly
 /// exceeds 3, because quinn does not truncate the last datagram as RFC 9000, section 8.1 would
-/// require. A node that always sends a Retry has a factor of about 0.1.
+/// require.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "applications may still set it")]
 async fn handshakes_below_the_soft_limit_get_a_full_response() {
-    for (soft, bound) in [(32, 4.0), (0, 0.3)] {
-        let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
-        spec.transport.handshakes_soft_max = soft;
-        let mut cluster = SimCluster::start_unlinked(spec).await;
-        cluster.crash(PEER).await;
-        let mut attackers = attackers(&cluster, 1, 1, false);
-        attackers[0].flood(60, 20 * SECOND).await;
-        attackers[0].wait(5 * SECOND).await;
-        let (to, from) = attackers[0].counters();
-        let ratio = to.sent_bytes as f64 / from.delivered_bytes as f64;
-        println!("soft limit {soft}: amplification {ratio:.3}");
-        assert!(ratio < bound, "soft limit {soft}: {ratio}");
-        cluster.restart(PEER).await;
-        timeout(SECOND, cluster.linked()).await.unwrap();
-        sleep(MS).await;
-    }
+    let spec = SimSpec::new(2, 0, ROUND_TRIP);
+    let mut cluster = SimCluster::start_unlinked(spec).await;
+    cluster.crash(PEER).await;
+    let mut attackers = attackers(&cluster, 1, 1, false);
+    attackers[0].flood(60, 20 * SECOND).await;
+    attackers[0].wait(5 * SECOND).await;
+    let (to, from) = attackers[0].counters();
+    let ratio = to.sent_bytes as f64 / from.delivered_bytes as f64;
+    println!("amplification {ratio:.3}");
+    assert!(ratio < 4.0, "{ratio}");
+    cluster.restart(PEER).await;
+    timeout(SECOND, cluster.linked()).await.unwrap();
+    sleep(MS).await;
 }

@@ -253,33 +253,6 @@ async fn slot_is_freed_after_the_handshake_timeout() {
     expect(&node, STRANGER, Some(DIRECT), "after").await;
 }
 
-/// The application can override all of these limits.
-#[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "applications may still set them")]
-async fn handshake_limits_are_configurable() {
-    let mut node = Node::of(|spec| {
-        spec.transport.handshakes_soft_max = 1;
-        spec.transport.handshakes_max = 4;
-        spec.transport.handshakes_reserved = 2;
-        spec.transport.handshakes_per_source_max = 1;
-        spec.transport.handshake_limit = 200 * MS;
-    })
-    .await;
-    expect(&node, STRANGER, Some(DIRECT), "none").await;
-    node.attack(200, 1, false).await;
-    expect(&node, STRANGER, Some(RETRIED), "one").await;
-    node.attack(100, 1, true).await;
-    expect(&node, STRANGER, None, "two strangers").await;
-    expect(&node, 2, Some(RETRIED), "a peer").await;
-    node.attack(3, 1, true).await;
-    assert!(
-        matches!(node.one_more(3).await, Some(Err(_))),
-        "over the per-source limit"
-    );
-    sleep(200 * MS + node.remembered()).await;
-    expect(&node, STRANGER, Some(DIRECT), "after the timeout").await;
-}
-
 /// Opens `count` connections as node `id` that complete TLS but send no `Hello`.
 async fn without_hello(node: &Node, id: u64, count: usize) -> Vec<Connection> {
     let number = u8::try_from(100 + id).expect("few nodes");

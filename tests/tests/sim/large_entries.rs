@@ -1,10 +1,10 @@
 //! Log entries that are larger than a frame (protocol rule L13), and those above the limit.
 
+use quicraft_transport::Lane;
 use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
-use quicraft_transport::{Lane, Versions};
 
 use crate::*;
 
@@ -280,25 +280,13 @@ async fn command_check_measures_a_list_that_only_starts_with_a_byte() {
 
 #[tokio::test(start_paused = true)]
 async fn command_check_refuses_a_small_command_that_a_member_would_misread() {
-    let mut spec = small_limits(1);
-    spec.versions.insert(3, Versions::new(3, 4).unwrap());
-    let mut cluster = SimCluster::start(spec).await;
-    let check = |cluster: &SimCluster, parameter: Parameter| {
+    let cluster = SimCluster::start(small_limits(1)).await;
+    let check = |parameter: Parameter| {
         let command = (Some(None::<u8>), parameter);
         cluster.node(1).transport.check_command(&command)
     };
-    assert_matches!(
-        check(&cluster, Parameter::Small(1)),
-        Err(CodecError::Misread { .. })
-    );
-
-    cluster.upgrade(3, Versions::SPOKEN).await;
-    cluster.node(1).link_up(3).await;
-    check(&cluster, Parameter::Small(1)).unwrap();
-    assert_matches!(
-        check(&cluster, Parameter::Large(1)),
-        Err(CodecError::Misread { .. })
-    );
+    check(Parameter::Small(1)).unwrap();
+    assert_matches!(check(Parameter::Large(1)), Err(CodecError::Misread { .. }));
 }
 
 /// Follows the first remedy in `docs/errors.md`.
@@ -327,18 +315,4 @@ async fn stopping_the_leader_discards_an_entry_above_the_limit() {
     cluster.commit(1, "next").await;
     cluster.restart(leader).await;
     assert_eq!(applied(&cluster, 1).await, [4]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn peer_on_protocol_7_gets_a_large_entry_once_it_is_upgraded() {
-    let mut spec = small_limits(1);
-    spec.versions.insert(3, Versions::new(3, 7).unwrap());
-    let mut cluster = SimCluster::start(spec).await;
-    let leader = cluster.leader(1).await;
-    let refused = leader.transport.check_command(&command(65 * KIB));
-    assert_matches!(refused, Err(CodecError::TooLong { .. }));
-    write_too_large(leader, MIB / 2).await;
-    cluster.commit(1, "next").await;
-    cluster.upgrade(3, Versions::SPOKEN).await;
-    assert_eq!(applied(&cluster, 2).await, [MIB / 2, 4]);
 }

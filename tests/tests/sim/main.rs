@@ -2,7 +2,6 @@
 //!
 //! [`quicraft_tests::cluster`] and [`quicraft_tests::sim`] define their vocabulary.
 
-mod alpha_bugs;
 mod append_order;
 mod bad_bytes;
 mod bad_days;
@@ -24,6 +23,7 @@ mod flood;
 mod forgery;
 mod fuzz;
 mod handshake_slots;
+mod lagging_logs;
 mod lanes;
 mod large_entries;
 mod lowest_release;

@@ -14,8 +14,8 @@ const GROUPS: u64 = 4;
 /// The number of commands written to each group during one restart.
 const WRITES: usize = 5;
 
-/// Protocol version ranges: version 3 only, the currently supported range, and that range plus one.
-const OLD: (u16, u16) = (3, 3);
+/// Protocol version ranges: the previous version only, the currently supported range, and that range plus one.
+const OLD: (u16, u16) = (Versions::SPOKEN.min(), Versions::SPOKEN.min());
 const BOTH: (u16, u16) = (Versions::SPOKEN.min(), Versions::SPOKEN.max());
 const NEW: (u16, u16) = (Versions::SPOKEN.min() + 1, Versions::SPOKEN.max() + 1);
 
@@ -221,14 +221,17 @@ async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
     cluster.restart(2).await;
     let second = cluster.node(2).transport.events();
     let mismatch = CloseCode::VersionMismatch;
-    for (mut events, versions, own) in [(first, NEW, OLD), (second, OLD, NEW)] {
+    for (mut events, words) in [
+        (first, "the peer supports versions 10 to 11"),
+        (
+            second,
+            "the peer runs an older Quicraft with protocol version 9",
+        ),
+    ] {
         let heard = Refusals::heard(&mut events).await;
-        let own = range(own);
-        let words = format!(
-            "the peer supports versions {} to {}, but this node supports {own}",
-            versions.0, versions.1
-        );
-        assert_eq!(heard.own, Some((mismatch, words)));
+        let (code, detail) = heard.own.unwrap();
+        assert_eq!(code, mismatch);
+        assert!(detail.starts_with(words), "{detail}");
         assert_eq!(heard.by_peer, Some((mismatch, CloseClass::Fatal)));
         assert_eq!(heard.parked, Some(mismatch));
     }

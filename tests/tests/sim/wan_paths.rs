@@ -4,7 +4,7 @@
 use std::pin::pin;
 
 use futures_util::future::{AbortHandle, abortable};
-use quicraft_transport::frame::{Lane, Versions};
+use quicraft_transport::frame::Lane;
 use quicraft_transport::limits::SNAPSHOT_STREAMS_MAX;
 
 use crate::*;
@@ -213,19 +213,14 @@ async fn bulk_transfers_in_both_directions_do_not_stall_each_other() {
 }
 
 /// The path holds 7.5 MB, and the initial Snapshot budget of 4 MiB fills 56% of it.
-/// Protocol rules T5, L9: budgets grow only since protocol version 5.
+/// Protocol rules T5, L9: budgets grow.
 #[tokio::test(start_paused = true)]
-async fn snapshot_budget_grows_with_the_path_unless_the_peer_is_older() {
-    for (version, shares) in [(5, 0.85..1.0), (4, 0.4..0.56)] {
-        let mut spec = SimSpec::new(2, 0, MS).wide().on(path(200, 300));
-        let versions = Versions::new(3, version).expect("a valid range");
-        spec.versions.insert(2, versions);
-        let pair = Pair::start(spec).await;
-        pair.send(1, 2);
-        sleep(6 * SECOND).await;
-        let seen = pair.measure(2 * SECOND).await;
-        assert!(shares.contains(&seen.share), "version {version}: {seen:?}");
-    }
+async fn snapshot_budget_grows_with_the_path() {
+    let pair = Pair::start(SimSpec::new(2, 0, MS).wide().on(path(200, 300))).await;
+    pair.send(1, 2);
+    sleep(6 * SECOND).await;
+    let seen = pair.measure(2 * SECOND).await;
+    assert!((0.85..1.0).contains(&seen.share), "{seen:?}");
 }
 
 /// Protocol rule L8: the wait for a slot does not count towards the stall timeout.

@@ -34,15 +34,6 @@ use crate::close::CloseCode;
 use crate::frame::{Ages, Introduction, LastMet};
 use crate::limits::ANCESTORS_MAX;
 
-/// The first protocol version whose handshake can report that a node was restored from a backup.
-const REPORTS_RESTORE: u16 = 5;
-
-/// The first protocol version whose handshake carries the sender's record of the receiver.
-const REPORTS_LAST_MET: u16 = 6;
-
-/// The first protocol version that can refuse a peer with [`CloseCode::MissedRestore`].
-const REPORTS_LAST_RESTORE: u16 = 9;
-
 /// The value that stands in for the boot ID of an earlier incarnation if that boot ID is unknown.
 const UNKNOWN: u64 = 0;
 
@@ -327,25 +318,18 @@ impl Lineage {
     /// If the peer has no record of this node, that proves the lack of a link only if the peer
     /// would have stored a record. It stores none for a node that has no epoch. A peer with a
     /// cluster ID also stores none if it met this node before this node had a cluster ID.
-    fn is_stranger(&self, last: &Admitted, peer: &Introduction, version: u16) -> bool {
+    fn is_stranger(&self, last: &Admitted, peer: &Introduction) -> bool {
         let is_out_of_reach = peer.epoch.saturating_sub(last.epoch) > ANCESTORS_MAX as u64;
-        let would_have_record =
-            version >= REPORTS_LAST_MET && self.epoch != 0 && peer.cluster_uid == 0;
+        let would_have_record = self.epoch != 0 && peer.cluster_uid == 0;
         is_out_of_reach && would_have_record && peer.last_met.is_none()
     }
 
     /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
-    /// must include the incarnation that this node admitted most recently. `version` is the
-    /// negotiated protocol version.
+    /// must include the incarnation that this node admitted most recently.
     ///
     /// Even after an operator has called `forget_peer`, an outdated peer is refused until its
     /// handshake reports the restore. Being refused is how the peer learns that it was restored.
-    pub(crate) fn check(
-        &self,
-        own_uid: u128,
-        peer: &Introduction,
-        version: u16,
-    ) -> Result<(), AdmissionRefusal> {
+    pub(crate) fn check(&self, own_uid: u128, peer: &Introduction) -> Result<(), AdmissionRefusal> {
         let Some(last) = self.peers.get(&peer.from) else {
             return Ok(());
         };
@@ -356,9 +340,9 @@ impl Lineage {
             return Ok(());
         }
 
-        let has_missed = version >= REPORTS_LAST_RESTORE && last.predates_restore_of(peer);
-        let knows_of_restore = peer.restored || has_missed || version < REPORTS_RESTORE;
-        let is_descendant = last.may_precede(peer) && !self.is_stranger(last, peer, version);
+        let has_missed = last.predates_restore_of(peer);
+        let knows_of_restore = peer.restored || has_missed;
+        let is_descendant = last.may_precede(peer) && !self.is_stranger(last, peer);
         if is_descendant || (last.forgotten && knows_of_restore) {
             return Ok(());
         }
@@ -633,17 +617,17 @@ mod tests {
     fn copy_of_a_running_node_is_refused_once_a_later_age_was_announced() {
         let (mut node, mut peer) = linked_nodes();
         let copy = restarted_with(&node, &node.ages_text(), 100);
-        assert_eq!(peer.check(UID, &introduction(&copy), 10), Ok(()));
+        assert_eq!(peer.check(UID, &introduction(&copy)), Ok(()));
 
         announce(&mut node, &mut peer);
         assert!(!peer.admit(UID, &introduction(&node)));
         let peer = restarted_with(&peer, &peer.ages_text(), 10);
         let copy = restarted_with(&copy, &copy.ages_text(), 101);
-        let refusal = peer.check(UID, &introduction(&copy), 10).unwrap_err();
+        let refusal = peer.check(UID, &introduction(&copy)).unwrap_err();
         assert_eq!(refusal.code, CloseCode::StaleIncarnation);
 
         let real = restarted_with(&node, &node.ages_text(), 2);
-        assert_eq!(peer.check(UID, &introduction(&real), 10), Ok(()));
+        assert_eq!(peer.check(UID, &introduction(&real)), Ok(()));
     }
 
     /// Protocol rule A14: a node that has lost its disk must not replace the record of its real one.
@@ -665,7 +649,7 @@ mod tests {
         let (_, mut peer) = backup_and_peer();
         peer.admit(UID, &without_uid);
         assert!(!peer.register(id, boot));
-        assert!(peer.check(UID, &introduction(&node), 10).is_err());
+        assert!(peer.check(UID, &introduction(&node)).is_err());
     }
 
     /// Protocol rule A14: an unknown age is no evidence.
@@ -678,7 +662,7 @@ mod tests {
         let ages = node.ages_text();
         for end in 0..=ages.len() {
             let next = restarted_with(&node, &ages[..end], 2);
-            assert_eq!(peer.check(UID, &introduction(&next), 10), Ok(()), "{end}");
+            assert_eq!(peer.check(UID, &introduction(&next)), Ok(()), "{end}");
         }
 
         // Version 0.1.6 neither sends nor stores ages.
@@ -687,14 +671,14 @@ mod tests {
             ages: None,
             ..introduction(&rolled_back)
         };
-        assert_eq!(peer.check(UID, &without_ages, 9), Ok(()));
+        assert_eq!(peer.check(UID, &without_ages), Ok(()));
         let upgraded = introduction(&restarted_with(&rolled_back, &ages, 3));
-        assert_eq!(peer.check(UID, &upgraded, 10), Ok(()));
+        assert_eq!(peer.check(UID, &upgraded), Ok(()));
         peer.admit(UID, &without_ages);
         // An age that the first incarnation announced late does not count for the second.
         announce(&mut node, &mut peer);
         assert_eq!(peer.ages_for(upgraded.from).last_met, UNKNOWN_AGE);
-        assert_eq!(peer.check(UID, &upgraded, 10), Ok(()));
+        assert_eq!(peer.check(UID, &upgraded), Ok(()));
     }
 
     /// Protocol rules A12, A14: copies of running nodes have met in a drill, and the real nodes have
@@ -729,7 +713,7 @@ mod tests {
         let peer = started(&Lineage::parse(&peer.text()).unwrap(), [10]);
         let refused = |starts: usize| {
             let copy = started(&backup, (100..).take(starts));
-            peer.check(UID, &introduction(&copy), 5).is_err()
+            peer.check(UID, &introduction(&copy)).is_err()
         };
         assert!((1..=ANCESTORS_MAX + 2).all(refused));
         assert!(!refused(ANCESTORS_MAX + 3));
@@ -741,11 +725,11 @@ mod tests {
         let (backup, mut peer) = backup_and_peer();
         let mut copy = introduction(&started(&backup, (100..).take(ANCESTORS_MAX + 3)));
         copy.restored = true;
-        assert!(peer.check(UID, &copy, 5).is_err());
+        assert!(peer.check(UID, &copy).is_err());
         peer.forget(copy.from);
-        assert_eq!(peer.check(UID, &copy, 5), Ok(()));
+        assert_eq!(peer.check(UID, &copy), Ok(()));
         assert!(peer.admit(UID, &copy));
-        assert_eq!(peer.check(UID, &copy, 5), Ok(()), "it lists the new record");
+        assert_eq!(peer.check(UID, &copy), Ok(()), "it lists the new record");
     }
 
     /// Protocol rule A10: a node restarts on an empty directory many times before it reaches a peer.
@@ -762,36 +746,33 @@ mod tests {
 
         // A crash has lost the node's record of the peer, but the node still lists its first start.
         let listed = without_uid(&started(&real, (100..).take(ANCESTORS_MAX)));
-        assert_eq!(peer.check(0, &listed, REPORTS_LAST_MET), Ok(()));
+        assert_eq!(peer.check(0, &listed), Ok(()));
 
         let empty = started(&Lineage::default(), (100..).take(ANCESTORS_MAX + 2));
         let empty = without_uid(&empty);
-        assert!(peer.check(0, &empty, REPORTS_LAST_MET).is_err());
-        assert_eq!(peer.check(0, &empty, REPORTS_LAST_MET - 1), Ok(()));
+        assert!(peer.check(0, &empty).is_err());
 
         assert!(real.admit(0, &without_uid(&peer)));
         let real = without_uid(&started(&real, (100..).take(ANCESTORS_MAX + 1)));
-        assert_eq!(peer.check(0, &real, REPORTS_LAST_MET), Ok(()));
+        assert_eq!(peer.check(0, &real), Ok(()));
     }
 
     /// Protocol rule A10: after `forget_peer`, a restored node is admitted once its handshake
-    /// reports the restore. A node whose protocol version cannot report a restore is admitted
-    /// immediately.
+    /// reports the restore.
     #[test]
     fn forgotten_copy_is_admitted_once_it_knows_that_it_was_restored() {
         let (backup, mut peer) = backup_and_peer();
         let mut copy = introduction(&started(&backup, [100]));
         let unaware = copy.clone();
         copy.restored = true;
-        assert!(peer.check(UID, &copy, 5).is_err());
+        assert!(peer.check(UID, &copy).is_err());
         peer.forget(copy.from);
         let mut peer = Lineage::parse(&peer.text()).unwrap();
-        assert!(peer.check(UID, &unaware, 5).is_err());
-        assert_eq!(peer.check(UID, &unaware, 4), Ok(()));
-        assert_eq!(peer.check(UID, &copy, 5), Ok(()));
+        assert!(peer.check(UID, &unaware).is_err());
+        assert_eq!(peer.check(UID, &copy), Ok(()));
         assert!(peer.admit(UID, &copy));
         copy.boot = 101;
-        assert!(peer.check(UID, &copy, 5).is_err(), "a second restore");
+        assert!(peer.check(UID, &copy).is_err(), "a second restore");
     }
 
     /// Protocol rule A10: only the peer can tell a restore that it has missed from a second one.
@@ -802,8 +783,8 @@ mod tests {
             next.read_restores(&lineage.restores_text());
             next
         };
-        let code = |peer: &Lineage, node: &Lineage, version| {
-            let checked = peer.check(UID, &introduction(node), version);
+        let code = |peer: &Lineage, node: &Lineage| {
+            let checked = peer.check(UID, &introduction(node));
             checked.err().map(|refusal| refusal.code)
         };
         let (backup, mut peer) = backup_and_peer();
@@ -811,23 +792,22 @@ mod tests {
         finished.begin_restore(1_000);
         finished.behind = false;
         let node = restarted(&finished, 101);
-        assert_eq!(code(&peer, &node, 9), Some(CloseCode::MissedRestore));
-        assert_eq!(code(&peer, &node, 8), Some(CloseCode::StaleIncarnation));
+        assert_eq!(code(&peer, &node), Some(CloseCode::MissedRestore));
 
         peer.forget(introduction(&node).from);
-        assert_eq!(code(&peer, &node, 9), None);
+        assert_eq!(code(&peer, &node), None);
         assert!(peer.admit(UID, &introduction(&node)));
         let peer = restarted(&peer, 10);
         let mut copy = restarted(&finished, 200);
-        assert_eq!(code(&peer, &copy, 9), Some(CloseCode::StaleIncarnation));
+        assert_eq!(code(&peer, &copy), Some(CloseCode::StaleIncarnation));
         // The clock has gone back.
         copy.begin_restore(900);
-        assert_eq!(code(&peer, &copy, 9), Some(CloseCode::MissedRestore));
+        assert_eq!(code(&peer, &copy), Some(CloseCode::MissedRestore));
         let behind = Introduction {
             restored: true,
             ..introduction(&copy)
         };
-        let refusal = peer.check(UID, &behind, 9).unwrap_err();
+        let refusal = peer.check(UID, &behind).unwrap_err();
         assert_eq!(refusal.code, CloseCode::StaleIncarnation);
     }
 
@@ -839,12 +819,12 @@ mod tests {
         let (_, mut peer) = backup_and_peer();
         let mut empty = introduction(&started(&Lineage::default(), [100]));
         empty.cluster_uid = 0;
-        assert!(peer.check(UID, &empty, 5).is_err(), "a lower epoch");
+        assert!(peer.check(UID, &empty).is_err(), "a lower epoch");
         let mut empty = introduction(&started(&Lineage::default(), [100, 101, 102]));
         empty.cluster_uid = 0;
-        assert_eq!(peer.check(UID, &empty, 5), Ok(()));
+        assert_eq!(peer.check(UID, &empty), Ok(()));
         assert!(!peer.admit(UID, &empty));
-        assert!(peer.check(0, &empty, 5).is_err(), "outside a cluster");
+        assert!(peer.check(0, &empty).is_err(), "outside a cluster");
     }
 
     /// Protocol rule A10: two nodes on empty directories meet, and then one gets its volume back.
@@ -855,7 +835,7 @@ mod tests {
         empty.cluster_uid = 0;
         assert!(peer.admit(0, &empty));
         let real = introduction(&started(&Lineage::default(), [1]));
-        assert_eq!(peer.check(0, &real, 5), Ok(()));
+        assert_eq!(peer.check(0, &real), Ok(()));
     }
 
     /// Returns the histories of a real node and of its peer's copy. Both have met the other node
@@ -889,12 +869,12 @@ mod tests {
         real.forget(of_copy.from);
         let of_real = introduction(&real);
         assert_eq!(copy.check_fork(UID, &of_real), Ok(()));
-        assert_eq!(copy.check(UID, &of_real, 6), Ok(()));
+        assert_eq!(copy.check(UID, &of_real), Ok(()));
         assert_eq!(real.check_fork(UID, &of_copy), Ok(()));
-        let refusal = real.check(UID, &of_copy, 6).unwrap_err();
+        let refusal = real.check(UID, &of_copy).unwrap_err();
         assert_eq!(refusal.code, CloseCode::StaleIncarnation);
         of_copy.restored = true;
-        assert_eq!(real.check(UID, &of_copy, 6), Ok(()));
+        assert_eq!(real.check(UID, &of_copy), Ok(()));
     }
 
     #[test]
@@ -938,7 +918,7 @@ mod tests {
                     said.ancestors.clear();
                 }
                 if meets {
-                    prop_assert_eq!(peer.check(UID, &said, 5), Ok(()));
+                    prop_assert_eq!(peer.check(UID, &said), Ok(()));
                     peer.admit(UID, &said);
                 }
             }

@@ -29,8 +29,3 @@ pub(crate) use release::lowest_release;
 pub(crate) use screen::check_required_version;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
 pub use slots::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, receive};
-
-/// Former name of [`AuthenticatedNode`].
-#[deprecated(since = "0.1.1", note = "renamed to `AuthenticatedNode`")]
-#[doc(hidden)]
-pub type ProvenNode = AuthenticatedNode;

@@ -160,16 +160,25 @@ pub(crate) fn check_required_version(version: u16, required: u16) -> Result<(), 
     Ok(())
 }
 
+/// Explains that the peer's protocol versions `low..=high` do not overlap with `ours`.
+fn describe_mismatch(ours: Versions, low: u16, high: u16) -> String {
+    if high < ours.min() {
+        format!(
+            "the peer runs an older Quicraft with protocol version {high}, but this node supports \
+             {ours}; upgrade all older nodes together (docs/upgrading.md)"
+        )
+    } else {
+        format!("the peer supports versions {low} to {high}, but this node supports {ours}")
+    }
+}
+
 /// Checks that both nodes belong to the same cluster and use compatible formats, and returns the
 /// negotiated protocol version. This is the first half of admission rule 1.
 fn check_protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefusal> {
     let intro = peer.introduction;
     let (low, high) = peer.versions;
     let Some(version) = me.versions.common(low, high) else {
-        let detail = format!(
-            "the peer supports versions {low} to {high}, but this node supports {}",
-            me.versions
-        );
+        let detail = describe_mismatch(me.versions, low, high);
         return Err(AdmissionRefusal::new(CloseCode::VersionMismatch, detail));
     };
 
@@ -439,18 +448,23 @@ mod tests {
         }
     }
 
-    /// Protocol rule A1: the locally logged detail names both version ranges.
+    /// Protocol rule A1: the locally logged detail names the versions of both nodes.
     #[test]
-    fn version_mismatch_reports_both_ranges() {
-        let mut me = me();
-        me.versions = Versions::new(4, 5).unwrap();
+    fn version_mismatch_says_if_the_peer_is_older() {
         let intro = introduction();
-        let facts = facts((2, 3), &intro);
-        let refused = screen(&me, &facts, MEMBER).unwrap_err();
+        let refusal = |versions| {
+            let refused = screen(&me(), &facts(versions, &intro), MEMBER).unwrap_err();
+            refused.to_string()
+        };
         assert_eq!(
-            refused.to_string(),
-            "VERSION_MISMATCH: the peer supports versions 2 to 3, but this node supports versions \
-             4 to 5"
+            refusal((3, 8)),
+            "VERSION_MISMATCH: the peer runs an older Quicraft with protocol version 8, but this \
+             node supports versions 9 to 10; upgrade all older nodes together (docs/upgrading.md)"
+        );
+        assert_eq!(
+            refusal((11, 12)),
+            "VERSION_MISMATCH: the peer supports versions 11 to 12, but this node supports versions \
+             9 to 10"
         );
     }
 }

@@ -290,11 +290,11 @@ impl Introduction {
             ages: None,
         };
 
-        // Protocol rule V5: version 0.1.0 ends the message here.
+        // Protocol rule V5: the message of a peer that is too old may end before any of these fields.
+        // Decode it anyway, so that the refusal can name the peer's version.
         if !fields.is_empty() {
             introduction.release = fields.try_get_u64().map_err(short("release"))?;
         }
-        // Protocol rule V6: version 0.1.1 ends the message here.
         if !fields.is_empty() {
             introduction.restored = match fields.try_get_u8().map_err(short("restored"))? {
                 0 => false,
@@ -307,20 +307,18 @@ impl Introduction {
                 introduction.ancestors.push(boot);
             }
         }
-        // Protocol rule V7: version 0.1.2 ends the message here.
         if !fields.is_empty() {
             introduction.last_met = last_met(fields)?;
         }
-        // Protocol rule V8: versions 0.1.3 and 0.1.4 end the message here.
         if !fields.is_empty() {
             introduction.request_bytes_max =
                 fields.try_get_u32().map_err(short("request limit"))?;
         }
-        // Protocol rule V9: version 0.1.5, and a node that was never restored, end the message here.
+        // Protocol rule V9: in protocol version 9, a node that was never restored ends the message here.
         if !fields.is_empty() {
             introduction.last_restore = fields.try_get_u64().map_err(short("last restore"))?;
         }
-        // Protocol rule V10: version 0.1.6 ends the message here at the latest.
+        // Protocol rule V10: protocol version 9 ends the message here at the latest.
         if !fields.is_empty() {
             introduction.ages = Some(Ages::decode(fields)?);
         }
@@ -518,7 +516,7 @@ mod tests {
         }
     }
 
-    /// Protocol rules V5 to V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// Protocol rules V5, V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends
     /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {

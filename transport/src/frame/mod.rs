@@ -18,7 +18,5 @@ pub use handshake::{Ages, Confirm, HandshakeError, Hello, Introduction, LastMet,
 pub(crate) use handshake::{HANDSHAKE_PREFIX_BYTES, handshake_length};
 pub(crate) use header::{CONTROL_PRIORITY, SHARED_CALLS_PRIORITY};
 pub use header::{Frame, FrameError, FrameHeader, FrameKind, HEADER_BYTES, Lane, TRACE_BYTES};
+pub(crate) use versions::has_ages;
 pub use versions::{PROTOCOL_VERSION, Versions, raft_wire_of};
-pub(crate) use versions::{has_ages, has_large_window, has_parts};
-#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-pub(crate) use versions::{has_ambiguous_bytes, has_packed_lists};

@@ -13,31 +13,6 @@ pub const fn raft_wire_of(version: u16) -> u16 {
     version
 }
 
-/// Returns whether a link of this protocol version has the larger flow control window, which leaves
-/// room for lane budgets to grow.
-pub(crate) const fn has_large_window(version: u16) -> bool {
-    // Protocol rules T5, L9: the window was raised in version 5.
-    version >= 5
-}
-
-/// Returns whether a link of this protocol version can carry an append request in several frames.
-pub(crate) const fn has_parts(version: u16) -> bool {
-    version >= 8
-}
-
-/// Returns whether a leader on this protocol version may write a list of `u8` as a byte string in an
-/// entry of any size.
-#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-pub(crate) const fn has_ambiguous_bytes(version: u16) -> bool {
-    version == 8
-}
-
-/// Returns whether an entry on a link of this protocol version may contain packed lists of `u8`.
-#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-pub(crate) const fn has_packed_lists(version: u16) -> bool {
-    version >= 9
-}
-
 /// Returns whether the handshake and the Control lane of this protocol version carry ages.
 pub(crate) const fn has_ages(version: u16) -> bool {
     version >= 10
@@ -51,10 +26,10 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The versions that this crate supports: 3 to [`PROTOCOL_VERSION`].
+    /// The versions that this crate supports: [`PROTOCOL_VERSION`] and the version before it.
     pub const SPOKEN: Self = Self {
-        // Protocol rule V4: supporting the versions of all releases allows rolling upgrades.
-        min: 3,
+        // Protocol rule V4: supporting the previous version allows a rolling upgrade.
+        min: PROTOCOL_VERSION - 1,
         max: PROTOCOL_VERSION,
     };
 
@@ -124,14 +99,14 @@ mod tests {
     /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 10));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (9, 10));
         assert_eq!(Versions::new(4, 3), None);
     }
 
     /// Protocol rule V3: each protocol version announces the matching Raft message version.
     #[test]
     fn raft_wire_version_equals_protocol_version() {
-        assert_eq!((raft_wire_of(3), raft_wire_of(4)), (3, 4));
+        assert_eq!((raft_wire_of(9), raft_wire_of(10)), (9, 10));
     }
 
     /// Protocol rule V3: negotiation picks the highest version that both sides support.

@@ -1,4 +1,4 @@
-//! Tracks the lowest protocol version and the lowest application release in the cluster, and
+//! Tracks the lowest application release in the cluster, and
 //! rejects peers whose protocol version is lower than the cluster requires.
 
 use std::mem;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use quicraft_identity::NodeId;
 
-use crate::admission::{AdmissionRefusal, Standing, check_required_version, lowest_release};
+use crate::admission::{AdmissionRefusal, check_required_version, lowest_release};
 use crate::event::Event;
 use crate::link::node::LocalNode;
 use crate::lock::lock;
@@ -64,42 +64,5 @@ impl LocalNode {
     /// Checks that a connection may use the protocol version `version`.
     pub(crate) fn check_version(&self, version: u16) -> Result<(), AdmissionRefusal> {
         check_required_version(version, self.required_version.load(Ordering::Acquire))
-    }
-
-    /// Records the protocol version that a peer connected with.
-    pub(crate) fn meet_version(self: &Arc<Self>, peer: NodeId, version: u16) {
-        let has_changed = self.met_versions.meet(peer, version);
-        if has_changed {
-            self.store_versions();
-        }
-        self.update_lowest_version();
-    }
-
-    fn store_versions(&self) {
-        let versions = Arc::clone(&self.met_versions);
-        drop(crate::task::spawn_blocking_on(&self.runtime, move || {
-            versions.write()
-        }));
-    }
-
-    /// Recomputes the lowest protocol version, after a peer has connected or the roster has
-    /// changed.
-    pub(crate) fn update_lowest_version(self: &Arc<Self>) {
-        let others: Vec<_> = self
-            .peers()
-            .into_iter()
-            .map(|peer| peer.id())
-            .filter(|&node| {
-                let standing = self.roster.standing(node);
-                let may_return = matches!(standing, Standing::Member { .. } | Standing::Suspended);
-                node != self.node && may_return
-            })
-            .collect();
-
-        let (lowest, file_is_outdated) = self.met_versions.lowest_of(&others, self.versions.max());
-        self.lowest_version.store(lowest, Ordering::Release);
-        if file_is_outdated {
-            self.store_versions();
-        }
     }
 }

@@ -20,7 +20,7 @@ use crate::close::CloseCode;
 use crate::connection_state::{ConnectionEvent, Ending};
 use crate::error::LinkEnd;
 use crate::event::Event;
-use crate::frame::{Frame, Lane, has_large_window};
+use crate::frame::{Frame, Lane};
 use crate::limits::{
     APPEND_BUDGET_BYTES, APPEND_STREAMS_MAX, BUDGET_CONGESTION_WINDOWS, BUDGET_GROWTH_RTT_MIN,
     CALL_BUDGET_BYTES, CONTROL_QUEUE_BYTES_MAX, CONTROL_QUEUE_FRAMES_MAX, REPLY_BUDGET_BYTES,
@@ -38,9 +38,6 @@ use crate::link::peer_state::Peer;
 use crate::link::quic::ending::{FAULT_BYTES_MAX, close_code, describe};
 use crate::link::stats::Counters;
 use crate::lock::lock;
-
-/// The first protocol version in which a stopping node tells its peers which fault made it stop.
-const FAULTS_SINCE: u16 = 9;
 
 /// A connection that has passed admission.
 #[derive(Debug)]
@@ -178,8 +175,8 @@ impl Connection {
 
     /// Grows a lane's budget to suit the path, if the budget has less than `needed` bytes left.
     pub(crate) fn fit_budget(&self, budget: &Budget, growth: &Growth, needed: usize) {
-        // Protocol rule L9: budgets grow only if the peer's window has room for that.
-        if budget.left() >= needed || !has_large_window(self.handshake.version) {
+        // Protocol rule L9: the peer's window has room for the budgets to grow.
+        if budget.left() >= needed {
             return;
         }
 
@@ -363,8 +360,8 @@ impl Connection {
     pub(crate) fn close_for_shutdown(&self) {
         // Protocol rule C4: only an admitted peer learns the details.
         let text: &[u8] = match self.peer.local.fault.get() {
-            Some(fault) if self.handshake.version >= FAULTS_SINCE => fault.as_bytes(),
-            _ => b"",
+            Some(fault) => fault.as_bytes(),
+            None => b"",
         };
         let length = text.len().min(FAULT_BYTES_MAX);
         self.close_with_text(CloseCode::Shutdown, &text[..length]);

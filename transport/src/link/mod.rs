@@ -18,7 +18,6 @@ mod failure;
 mod io;
 mod lanes;
 mod lookups;
-mod met_versions;
 mod node;
 mod peer;
 mod peer_state;
@@ -50,18 +49,3 @@ pub use crate::service::SnapshotStreamBody;
 pub(crate) use {
     establish::failure::asked_wait, io::send_queue::leaving, lanes::snapshot::receiver::split_head,
 };
-
-/// Former name of [`AppendStreamSender`].
-#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamSender`")]
-#[doc(hidden)]
-pub type SessionSender = AppendStreamSender;
-
-/// Former name of [`AppendStreamReceiver`].
-#[deprecated(since = "0.1.1", note = "renamed to `AppendStreamReceiver`")]
-#[doc(hidden)]
-pub type SessionReceiver = AppendStreamReceiver;
-
-/// Former name of [`SnapshotStreamBody`].
-#[deprecated(since = "0.1.1", note = "renamed to `SnapshotStreamBody`")]
-#[doc(hidden)]
-pub type TransferBody = SnapshotStreamBody;

@@ -22,7 +22,6 @@ use super::stats::LinkStatus;
 use crate::GroupId;
 use crate::connection_state::ConnectionState;
 use crate::error::{CallError, UnreachableReason};
-use crate::frame::has_parts;
 use crate::limits::WAIT_MAX;
 use crate::lock::lock;
 
@@ -206,46 +205,6 @@ impl Peer {
         .map_err(|failure| self.error(group, failure, stall_limit))
     }
 
-    /// Former name of [`Peer::append_stream`].
-    #[deprecated(since = "0.1.1", note = "renamed to `append_stream`")]
-    #[doc(hidden)]
-    pub fn session(
-        &self,
-        group: GroupId,
-        method: u16,
-        stall_limit: Duration,
-    ) -> (AppendStreamSender, AppendStreamReceiver) {
-        self.append_stream(group, method, stall_limit)
-    }
-
-    /// Former name of [`Peer::snapshot_stream`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Peer::snapshot_stream`].
-    #[deprecated(since = "0.1.1", note = "renamed to `snapshot_stream`")]
-    #[doc(hidden)]
-    pub async fn transfer<R>(
-        &self,
-        request: Request,
-        length: u64,
-        source: R,
-        stall_limit: Duration,
-    ) -> Result<Bytes, CallError>
-    where
-        R: AsyncRead + Send + Unpin,
-    {
-        self.snapshot_stream(request, length, source, stall_limit)
-            .await
-    }
-
-    /// Former name of [`Peer::wait_connected`].
-    #[deprecated(since = "0.1.1", note = "renamed to `wait_connected`")]
-    #[doc(hidden)]
-    pub async fn back(&self, deadline: Instant) -> bool {
-        self.wait_connected(deadline).await
-    }
-
     /// Returns the protocol version of the current link or, if there is none, of the last link.
     /// Returns `None` if there has never been a link. This method is lock-free.
     ///
@@ -298,24 +257,12 @@ impl Peer {
     }
 
     /// Returns the largest request on an append stream, in bytes, that both nodes accept. Without a
-    /// link, returns this node's own limit, or its frame limit if the peer's last link used a protocol
-    /// version below 8.
+    /// link, returns this node's own limit.
     pub fn request_bytes_max(&self) -> usize {
-        let config = &self.local.config;
         match self.state.usable() {
             Some(link) => link.handshake.request_bytes_max,
-            None => match self.version() {
-                Some(version) if !has_parts(version) => config.frame_bytes_max,
-                _ => config.request_bytes_max(),
-            },
+            None => self.local.config.request_bytes_max(),
         }
-    }
-
-    /// Returns whether either node has failed to decode an entry that the other node sent on the
-    /// current link.
-    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-    pub(crate) fn has_undecodable_entry(&self) -> bool {
-        lock(&self.state.history).undecodable.is_some()
     }
 
     /// Returns the largest log entry in bytes that both nodes accept. Without a link, returns this

@@ -122,28 +122,20 @@ impl LocalNode {
     /// Protocol rules A12 and A4: refuses a peer whose history already shows that it runs on a
     /// copied data directory. The result does not depend on whether another process with the peer's
     /// ID is running, so this check comes first and avoids probing that process.
-    pub(crate) fn check_before_probe(
-        &self,
-        peer: &Introduction,
-        version: u16,
-    ) -> Result<(), AdmissionRefusal> {
+    pub(crate) fn check_before_probe(&self, peer: &Introduction) -> Result<(), AdmissionRefusal> {
         let uid = self.cluster_uid();
         let lineage = lock(&self.restore.lineage);
         lineage.check_fork(uid, peer)?;
         if lineage.is_earlier(peer) {
-            lineage.check(uid, peer, version)?;
+            lineage.check(uid, peer)?;
         }
         Ok(())
     }
 
     /// Protocol rule A10: checks that a peer does not run on an older copy of its data directory.
-    pub(crate) fn check_lineage(
-        &self,
-        peer: &Introduction,
-        version: u16,
-    ) -> Result<(), AdmissionRefusal> {
+    pub(crate) fn check_lineage(&self, peer: &Introduction) -> Result<(), AdmissionRefusal> {
         let uid = self.cluster_uid();
-        lock(&self.restore.lineage).check(uid, peer, version)
+        lock(&self.restore.lineage).check(uid, peer)
     }
 
     /// Records the incarnation of a newly connected peer, so that this node can later detect if the

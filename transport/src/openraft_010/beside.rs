@@ -11,14 +11,13 @@ use openraft::network::{
     RaftNetworkV2,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftTypeConfig};
 
-use super::append::AppendResult;
-use super::compat::AppendResponse;
+use super::append::StreamItem;
 use super::factory::RaftFactory;
 use super::network::{RaftNetwork, append_once};
 use crate::link::{LinkState, Peer};
@@ -137,7 +136,7 @@ where
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let ends = self.quicraft.client.ends.clone();
         append_once(self, &ends, request, option).await
     }
@@ -149,7 +148,7 @@ where
         &'s mut self,
         input: In,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult<C>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, StreamItem<C>>, RPCError<C>>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {

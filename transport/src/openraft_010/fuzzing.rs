@@ -11,9 +11,9 @@ use super::wire::{
     TransferRequest, VoteReply, decode_append, decode_vote, encode_vote, method,
 };
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::EntryDecoder;
 use crate::raft_common::wire::{
-    FrameLimits, SnapshotOfferReply, SnapshotReply, WireError, decode, encode,
+    FrameLimits, SnapshotOfferReply, SnapshotReply, WireError, decode, encode, encode_head,
 };
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
@@ -21,11 +21,8 @@ use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RaftMessage {
-    /// An append frame whose entries are encoded without field names, as they are for nodes on
-    /// protocol version 3.
+    /// An append frame.
     Append,
-    /// An append frame whose entries are encoded with field names.
-    AppendNamed,
     /// The response to an append frame.
     AppendReply,
     /// A vote or pre-vote request.
@@ -46,24 +43,18 @@ pub enum RaftMessage {
     SnapshotOfferReply,
 }
 
-/// Returns limits large enough for any request to fit in one frame.
-const fn unlimited(form: ValueForm) -> FrameLimits {
-    FrameLimits {
-        frame_bytes: usize::MAX,
-        request_bytes: usize::MAX,
-        entry_bytes: CODEC_INPUT_BYTES_MAX,
-        encoder: form.encoder(),
-    }
-}
+/// Limits large enough for any request to fit in one frame.
+const UNLIMITED: FrameLimits = FrameLimits {
+    frame_bytes: usize::MAX,
+    request_bytes: usize::MAX,
+    entry_bytes: CODEC_INPUT_BYTES_MAX,
+};
 
 /// Decodes an append frame and encodes it again. The outer result holds any decoding error, and the
 /// inner result holds any encoding error.
-fn append_again<C: RaftTypeConfig>(
-    bytes: &[u8],
-    form: ValueForm,
-) -> Result<Result<Bytes, CodecError>, WireError> {
-    decode_append::<C>(bytes, form.into()).map(|request| {
-        let frame = AppendSplitter::new(request, unlimited(form)).next_frame()?;
+fn append_again<C: RaftTypeConfig>(bytes: &[u8]) -> Result<Result<Bytes, CodecError>, WireError> {
+    decode_append::<C>(bytes, EntryDecoder::default()).map(|request| {
+        let frame = AppendSplitter::new(request, UNLIMITED).next_frame()?;
         Ok(frame.map_or_else(Bytes::new, |frame| frame.body))
     })
 }
@@ -79,11 +70,10 @@ pub fn encoded_again<C: RaftTypeConfig>(
     bytes: &[u8],
 ) -> Result<Option<Bytes>, CodecError> {
     let result = match message {
-        RaftMessage::Append => append_again::<C>(bytes, ValueForm::Positional),
-        RaftMessage::AppendNamed => append_again::<C>(bytes, ValueForm::Named),
+        RaftMessage::Append => append_again::<C>(bytes),
         RaftMessage::AppendReply => AppendReply::<C>::decode(bytes).map(|message| message.encode()),
         RaftMessage::Vote => decode_vote::<C>(method::VOTE, bytes).map(|(request, claim)| {
-            let (_method, body) = encode_vote(request, claim, None);
+            let (_method, body) = encode_vote(request, claim);
             body
         }),
         RaftMessage::VoteReply => {
@@ -95,7 +85,7 @@ pub fn encoded_again<C: RaftTypeConfig>(
             TransferReply::decode::<C>(bytes).map(|response| TransferReply::encode::<C>(&response))
         }
         RaftMessage::SnapshotHead => {
-            SnapshotHead::<C>::decode(bytes, ValueForm::Positional).map(|head| encode(&head))
+            SnapshotHead::<C>::decode(bytes).map(|head| encode_head(&head))
         }
         RaftMessage::SnapshotReply => {
             decode::<SnapshotReply<C>>(bytes).map(|response| encode(&response))
@@ -122,11 +112,11 @@ pub fn encoded_again<C: RaftTypeConfig>(
 pub fn append_frame<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
 ) -> Result<Option<Bytes>, CodecError> {
-    let frame = AppendSplitter::new(request, unlimited(ValueForm::Named)).next_frame()?;
+    let frame = AppendSplitter::new(request, UNLIMITED).next_frame()?;
     Ok(frame.map(|frame| frame.body))
 }
 
 /// Decodes the request in a frame, as a follower would. Returns `None` if the bytes are rejected.
 pub fn append_request<C: RaftTypeConfig>(body: &[u8]) -> Option<AppendEntriesRequest<C>> {
-    decode_append::<C>(body, ValueForm::Named.into()).ok()
+    decode_append::<C>(body, EntryDecoder::default()).ok()
 }

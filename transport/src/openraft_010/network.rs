@@ -18,26 +18,24 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{LogIdOptionExt as _, OptionalSend, RPCTypes, RaftTypeConfig};
 
 use super::NodeState;
-use super::append::{AppendContext, AppendResult, Outage, Stopped, pipeline};
-use super::compat::{AppendResponse, is_alpha, response_of, transfer_claim};
+use super::append::{AppendContext, Outage, Stopped, StreamItem, pipeline};
 use super::errors::{rpc_error, snapshot_error};
 use super::heartbeat::{HeartbeatClient, Waits};
 use super::wire::{
-    HeartbeatReply, SnapshotHead, TransferReply, TransferRequest, VoteReply, VoteRequestBody,
-    encode_heartbeat, encode_vote, end_of, method,
+    HeartbeatReply, SnapshotHead, TransferClaim, TransferReply, TransferRequest, VoteReply,
+    VoteRequestBody, encode_heartbeat, encode_vote, end_of, method,
 };
 use crate::link::Peer;
 use crate::raft_common::client::{Client, Ends, raise_unsendable};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
-use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, WireError, encode};
@@ -137,11 +135,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     }
 
     /// Sends one heartbeat, batched with those of other groups, and waits for the response.
-    async fn heartbeat(
-        &mut self,
-        request: AppendEntriesRequest<C>,
-        waits: Waits,
-    ) -> AppendResult<C> {
+    async fn heartbeat(&mut self, request: AppendEntriesRequest<C>, waits: Waits) -> StreamItem<C> {
         let ends = &self.client.ends;
         let route = ends.route;
         let Some(heartbeats) = &mut self.heartbeats else {
@@ -199,22 +193,16 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         &'s mut self,
         input: In,
         option: RPCOption,
-    ) -> BoxStream<'s, AppendResult<C>>
+    ) -> BoxStream<'s, StreamItem<C>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
         // openraft measures the lease from the time at which the request was sent, so it is safe to
-        // wait for a late response. 0.10.0-alpha.37 stops waiting after one heartbeat interval, but
-        // later versions do not.
-        let limit = if is_alpha::<C>() {
-            option.hard_ttl()
-        } else {
-            let idle_timeout = self.client.handle.config().idle_timeout;
-            option.hard_ttl().max(idle_timeout)
-        };
+        // wait for a late response.
+        let idle_timeout = self.client.handle.config().idle_timeout;
         let waits = Waits {
             expected: option.soft_ttl(),
-            limit,
+            limit: option.hard_ttl().max(idle_timeout),
         };
 
         // The state is `None` once the stream has ended.
@@ -233,19 +221,17 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
 
     /// Opens an append stream to `peer` and sends the requests from `input` over it. Returns the
     /// stream of responses.
-    fn replicate<In>(&self, peer: &Peer, input: In) -> BoxStream<'static, AppendResult<C>>
+    fn replicate<In>(&self, peer: &Peer, input: In) -> BoxStream<'static, StreamItem<C>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
         let ends = self.client.ends.clone();
-        let form = ValueForm::of(peer);
         let group = ends.route.group;
         // openraft's timeout (the heartbeat interval) is too short here, because the follower
         // responds only after flushing to disk. A slow follower must not be treated as dead.
         let limit = self.client.handle.config().append_stall_limit;
         let limit = self.client.stall_limit(limit);
-        let method = form.method(method::APPEND, method::APPEND_NAMED);
-        let (sender, receiver) = peer.append_stream(group, method, limit);
+        let (sender, receiver) = peer.append_stream(group, method::APPEND, limit);
 
         let context = AppendContext {
             ends,
@@ -253,7 +239,6 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
                 let peer = peer.clone();
                 move || FrameLimits::of(&peer)
             }),
-            form,
             verified: Arc::clone(&self.client.verified),
             on_unsendable: Arc::new({
                 let handle = self.client.handle.clone();
@@ -261,7 +246,6 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
                 move |entry| raise_unsendable(&handle, &peer, group, entry)
             }),
             outage: self.outage.clone(),
-            misdates_responses: is_alpha::<C>(),
         };
         let logs = &NodeState::of(&self.client.handle).own_logs;
         let replies = pipeline(input, sender, receiver, logs.get(group), context);
@@ -299,7 +283,7 @@ pub(super) async fn append_once<C, N>(
     ends: &Ends<C::NodeId>,
     request: AppendEntriesRequest<C>,
     option: RPCOption,
-) -> Result<AppendResponse<C>, RPCError<C>>
+) -> Result<AppendResult<C>, RPCError<C>>
 where
     C: RaftTypeConfig,
     N: RaftNetworkV2<C>,
@@ -318,8 +302,8 @@ where
         })?;
 
     match reply.transpose()? {
-        Some(Ok(matched)) if matched == last => Ok(response_of::<C>(Ok(matched))),
-        Some(Err(rejection)) => Ok(response_of::<C>(Err(rejection))),
+        Some(Ok(matched)) if matched == last => Ok(Ok(matched)),
+        Some(Err(rejection)) => Ok(Err(rejection)),
         // The stream ended before all of the request's frames were acknowledged.
         Some(Ok(_)) | None => {
             let failure = RaftCallError::SessionEnded(ends.route).into();
@@ -335,7 +319,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let ends = self.client.ends.clone();
         append_once(self, &ends, rpc, option).await
     }
@@ -344,7 +328,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         &'s mut self,
         input: In,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult<C>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, StreamItem<C>>, RPCError<C>>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -368,9 +352,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
         self.refresh();
-        let version = self.client.peer.as_ref().and_then(Peer::version);
-        let claim = transfer_claim(&rpc);
-        let (method, body) = encode_vote(rpc, claim, version);
+        let claim = TransferClaim::of(&rpc);
+        let (method, body) = encode_vote(rpc, claim);
         self.call(Purpose::Vote, method, body, option, VoteReply::decode)
             .await
     }

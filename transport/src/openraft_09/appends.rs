@@ -27,7 +27,7 @@ use crate::CallError;
 use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::codec::CodecError;
-use crate::raft_common::host_value::{LeaderLog, ValueForm, Verified};
+use crate::raft_common::host_value::{LeaderLog, Verified};
 use crate::raft_common::offload::{are_large, offload};
 use crate::raft_common::wire::{FrameLimits, UnsendableEntry};
 
@@ -57,9 +57,6 @@ type Outcome = (Response, Option<Session>);
 pub(super) struct Appends<I: NodeId> {
     in_flight: Option<InFlight<I>>,
     idle: Option<IdleSession>,
-    /// The format in which entries are encoded on the current stream. The format is fixed when the
-    /// stream is opened.
-    form: Option<ValueForm>,
 }
 
 /// An append stream on which no request is in flight.
@@ -103,12 +100,6 @@ impl<I: NodeId> Appends<I> {
         let range = AppendRange::of(&request);
         let log = LeaderLog::new(verified, &request.vote);
 
-        // A stream that was opened for another format cannot be reused.
-        let form = limits.encoder.form();
-        if self.form != Some(form) {
-            self.form = Some(form);
-            self.idle = None;
-        }
         let session = match self.idle.take() {
             Some(idle) => idle.session,
             None => open(),

@@ -23,7 +23,7 @@ use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, undecodable};
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::offload;
-use crate::raft_common::openraft_version::{OpenraftVersion, form_of};
+use crate::raft_common::openraft_version::OpenraftVersion;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
@@ -145,12 +145,10 @@ where
 
     /// Protocol rule R18: handles an append, with or without entries.
     async fn append(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Refusal> {
-        let refusals = &self.dispatcher.refusals;
         let decoder = self.dispatcher.decoder(context);
         let request = offload::decode(body, move |body| decode_append::<C>(body, decoder))
             .await
-            .map_err(|error| self.dispatcher.undecodable_append(context, error))
-            .inspect_err(|refusal| refusals.record(context, refusal))?;
+            .map_err(|error| self.dispatcher.undecodable_append(context, error))?;
         self.dispatcher.check_origin(context, &request.vote)?;
 
         let range = AppendRange::of(&request);
@@ -186,11 +184,10 @@ where
         announced: u64,
         mut body: impl AsyncRead + Unpin + Send,
     ) -> Result<Bytes, Refusal> {
-        if !matches!(context.method, method::SNAPSHOT | method::SNAPSHOT_NAMED) {
+        if context.method != method::SNAPSHOT {
             return Err(not_served(context.method, OpenraftVersion::V09));
         }
-        let head = SnapshotHead::<C::NodeId, C::Node>::decode(&head, form_of(context.method))
-            .map_err(undecodable)?;
+        let head = SnapshotHead::<C::NodeId, C::Node>::decode(&head).map_err(undecodable)?;
         self.dispatcher.check_origin(&context, &head.vote)?;
 
         let claim = head.claim();
@@ -250,7 +247,7 @@ where
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
-        if !matches!(context.method, method::APPEND | method::APPEND_NAMED) {
+        if context.method != method::APPEND {
             return Err(not_served(context.method, OpenraftVersion::V09));
         }
         let service = self.clone();

@@ -177,12 +177,10 @@ where
         }
 
         let limits = FrameLimits::of(peer);
-        let form = limits.encoder.form();
-        let method = form.method(method::APPEND, method::APPEND_NAMED);
         self.appends
             .get_mut()
             .begin(request, limits, &client.verified, || {
-                peer.append_stream(group, method, limit)
+                peer.append_stream(group, method::APPEND, limit)
             });
         Ok(())
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 
-use super::ambiguous_bytes::EntryRefusals;
 use super::codec::in_full;
 use super::host_value::EntryDecoder;
 use super::node_ids::NodeIds;
@@ -29,7 +28,6 @@ pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     identity: Result<(), Refusal>,
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
-    pub(crate) refusals: EntryRefusals,
     /// Returns whether a node has a higher application release than this one.
     runs_later_release: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
@@ -49,16 +47,6 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             let handle = handle.clone();
             move |event| handle.raise(event)
         });
-        let refusing_link = Box::new({
-            let handle = handle.clone();
-            move |node| {
-                let peer = handle.local.known_peer(node)?;
-                if !peer.has_undecodable_entry() {
-                    return None;
-                }
-                peer.status().link_id
-            }
-        });
         let runs_later_release = Box::new({
             let handle = handle.clone();
             move |node| handle.peer(node).runs_later_release()
@@ -66,7 +54,6 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
 
         Self {
             identity,
-            refusals: EntryRefusals::new(refusing_link),
             runs_later_release,
             ..Self::with_parts(ids, group, snapshots, raise, spawn_on(handle))
         }
@@ -86,7 +73,6 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             identity: Ok(()),
             snapshots: SnapshotKeeper::new(group, snapshots, spawn),
             raise,
-            refusals: EntryRefusals::new(Box::new(|_| None)),
             runs_later_release: Box::new(|_| false),
         }
     }
@@ -95,7 +81,6 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
     pub(crate) fn decoder(&self, context: &CallContext) -> EntryDecoder {
         EntryDecoder {
             refuses_ignored_data: (self.runs_later_release)(context.from.node()),
-            ..self.refusals.decoder(context)
         }
     }
 

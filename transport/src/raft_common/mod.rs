@@ -5,7 +5,6 @@
 //! and log ID types by implementing [`openraft_version::RaftTypes`]. Nothing here depends on
 //! openraft, so an application builds only the version that it uses.
 
-pub(crate) mod ambiguous_bytes;
 pub(crate) mod client;
 pub(crate) mod codec;
 mod command_check;

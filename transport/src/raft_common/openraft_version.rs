@@ -9,7 +9,6 @@ use std::fmt::{self, Debug};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::host_value::ValueForm;
 use super::node_ids::NodeIds;
 
 /// The vote and ID types of one openraft version. Shared code uses them in messages and to identify
@@ -34,10 +33,8 @@ pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
 
     /// The method number of the request that asks how much of a snapshot the receiver already has.
     const SNAPSHOT_OFFER: u16;
-    /// The method number of a snapshot transfer whose header is encoded as [`ValueForm::Positional`].
+    /// The method number of a snapshot transfer.
     const SNAPSHOT: u16;
-    /// The method number of a snapshot transfer whose header is encoded as [`ValueForm::Named`].
-    const SNAPSHOT_NAMED: u16;
 
     /// Returns whether `vote` is committed, which makes it a leader's vote.
     fn is_leader(vote: &Self::Vote) -> bool;
@@ -64,20 +61,10 @@ impl OpenraftVersion {
     /// is not a Raft method. Protocol rules R4 and R17 list the numbers.
     pub(crate) const fn of(method: u16) -> Option<Self> {
         match method {
-            1..=10 => Some(Self::V010),
-            33..=41 => Some(Self::V09),
+            2..=5 | 7..=10 => Some(Self::V010),
+            34 | 35 | 39..=41 => Some(Self::V09),
             _ => None,
         }
-    }
-}
-
-/// Returns the format in which application values are encoded in a message with the method number
-/// `method`. This covers the methods of both openraft versions.
-pub(crate) const fn form_of(method: u16) -> ValueForm {
-    match method {
-        // `APPEND_NAMED` and `SNAPSHOT_NAMED` of openraft 0.10, and then those of 0.9.
-        8 | 9 | 40 | 41 => ValueForm::Named,
-        _ => ValueForm::Positional,
     }
 }
 

@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use super::errors::{CallFailure, Purpose, RaftCallError, Verdict};
-use super::host_value::ValueEncoder;
 use super::openraft_version::RaftTypes;
 use super::snapshot::{HashedChunks, HashedPrefix, Offer, SnapshotIo, hash_prefix};
 use super::snapshot_watch::{SnapshotWatch, TransferInfo};
@@ -287,11 +286,8 @@ where
             );
         };
 
-        let encoder = ValueEncoder::for_peer(self.peer);
-        let head = encode_head(&(self.head)(length, offset), encoder)
-            .map_err(|error| route.wire(error))?;
-        let method = encoder.form().method(C::SNAPSHOT, C::SNAPSHOT_NAMED);
-        let request = Request::new(route.group, method, head);
+        let head = encode_head(&(self.head)(length, offset)).map_err(|error| route.wire(error))?;
+        let request = Request::new(route.group, C::SNAPSHOT, head);
 
         let info = TransferInfo {
             peer: self.peer.id(),

@@ -8,18 +8,18 @@ use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
+use openraft::raft::AppendResult;
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory};
 use quicraft_transport::Event;
 use quicraft_transport::frame::Lane;
-use quicraft_transport::openraft_010::compat::AppendOutcome;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork};
 use tokio::sync::watch;
 
 use super::*;
 
 type Network = RaftNetwork<Config, MemorySnapshots>;
-type Answer = Result<AppendOutcome<Config>, RPCError<Config>>;
+type Answer = Result<AppendResult<Config>, RPCError<Config>>;
 
 /// A timeout far longer than any wait in these tests.
 const LIMIT: Duration = Duration::from_secs(20);

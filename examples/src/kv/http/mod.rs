@@ -105,9 +105,7 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
     let operators = if front.host.config().read_only_admin {
         admin.router()
     } else {
-        let names = middleware::from_fn_with_state(Arc::clone(&front), own_names);
         Router::new()
-            .route("/admin/move-logs", post(tools::move_logs).layer(names))
             .route("/peers/{peer}/forget", post(tools::forget))
             .method_not_allowed_fallback(wrong_method)
             .merge(admin.control_router())
@@ -137,16 +135,6 @@ async fn own_pages(
     next: Next,
 ) -> Result<Response, Refusal> {
     origin::check_page(request.headers(), &front.host.config().own().http)?;
-    Ok(next.run(request).await)
-}
-
-/// Middleware that guards against DNS rebinding.
-async fn own_names(
-    State(front): Shared,
-    request: Request,
-    next: Next,
-) -> Result<Response, Refusal> {
-    origin::check_name(request.headers(), &front.host.config().own().http)?;
     Ok(next.run(request).await)
 }
 

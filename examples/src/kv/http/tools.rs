@@ -9,15 +9,13 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use quicraft_admin::{Admin, Application, Refusal, one_line};
+use quicraft_admin::{Admin, Application, Refusal};
 use quicraft_manager::ChangeObserver;
 use serde::Serialize;
 
 use super::Shared;
 use super::abort::AbortAt;
-use crate::kv::folder::Layout;
 use crate::kv::host::KvHost;
-use crate::kv::types::RELEASE;
 
 /// The name of the header that tells this node to crash at a given step of a membership change, for
 /// fault-injection tests. See [`AbortAt`] for the syntax of its value.
@@ -81,35 +79,4 @@ pub(super) async fn forget(
     }
     let error = format!("node {peer} is not a peer of this node");
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
-}
-
-/// The response to `/admin/move-logs`, which says where the node's Raft logs are stored.
-#[derive(Serialize)]
-pub(super) struct Logs {
-    logs: &'static str,
-}
-
-/// Requests that this node move its Raft logs from the database into files when it next starts.
-/// Files are faster to write, but release 0 of `kv` (version 0.1.0) cannot read them.
-pub(super) async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
-    let manager = front.host.manager();
-    let store = front.host.store();
-    if store.layout() == Layout::LogsInFiles {
-        return Ok(Json(Logs { logs: "in files" }));
-    }
-    let are_all_upgraded = manager
-        .lowest_release()
-        .is_some_and(|lowest| lowest >= RELEASE);
-    if !are_all_upgraded {
-        let error = "a node runs an earlier release or has not been seen yet; upgrade and start \
-                     all nodes first, because the move cannot be undone";
-        return Err(Refusal::new(StatusCode::CONFLICT, error));
-    }
-    store
-        .folder()
-        .move_logs_at_next_start()
-        .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, one_line(&error)))?;
-    Ok(Json(Logs {
-        logs: "in files when this node starts the next time",
-    }))
 }

@@ -3,16 +3,8 @@
 //! Applied entries are at first held only in memory. This is safe because a majority of nodes has
 //! the entries in its durable logs, so they can be applied again after a crash.
 //!
-//! If the Raft logs are stored in files, a background thread (the write-behind thread) commits the
-//! applied entries. It does so when they exceed [`MEMTABLE_BYTES`], or before a log is purged.
-//!
-//! If the Raft logs are stored in the database, each batch of applied entries is committed
-//! immediately, without fsync. redb keeps commits in order, and a synced commit makes all earlier
-//! commits durable. This gives two guarantees:
-//!
-//! - A purge never becomes durable before the applied state that replaces the purged entries.
-//! - An applied index never becomes durable before the log entries that this node had received by
-//!   then.
+//! A background thread (the write-behind thread) commits the applied entries. It does so
+//! when they exceed [`MEMTABLE_BYTES`], or before a log is purged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,27 +21,23 @@ use super::failure::Failure;
 use super::limits::MEMTABLE_BYTES;
 use super::limits::{SWEEP_ROWS, UNSYNCED_BYTES, UNSYNCED_COMMITS};
 use super::memtable::MemTables;
-use super::operation::{Operation, Queued};
+use super::operation::Queued;
 use super::sweep::Garbage;
 use super::tables::Tables;
 use super::writer::refuse;
 use crate::kv::folder::DataFolder;
 
-/// Counts the commits and log appends that the writer thread has made since the store was opened.
+/// Counts the commits that the writer thread has made since the store was opened.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) synced: AtomicU64,
     pub(super) unsynced: AtomicU64,
-    pub(super) appends: AtomicU64,
 }
 
 /// Commits the writer thread's work to the database, and tracks what has not been written or synced
 /// yet.
 pub(super) struct Commits {
     pub(super) applier: Applier,
-    /// Whether a background thread writes applied entries to the database. If `false`, the writer
-    /// thread commits them immediately.
-    pub(super) writes_behind: bool,
     pub(super) failure: Arc<Failure>,
     db: Arc<Database>,
     memtables: Arc<MemTables>,
@@ -67,13 +55,11 @@ impl Commits {
     pub(super) fn new(
         db: Arc<Database>,
         memtables: Arc<MemTables>,
-        writes_behind: bool,
         failure: Arc<Failure>,
         folder: Arc<DataFolder>,
     ) -> Self {
         Self {
             applier: Applier::new(Arc::clone(&db), Arc::clone(&memtables)),
-            writes_behind,
             failure,
             db,
             memtables,
@@ -95,26 +81,13 @@ impl Commits {
         !self.garbage.is_empty()
     }
 
-    /// Limits how much applied data exists only in memory. Call this after applying entries, and
-    /// pass their total size as `bytes`.
-    ///
-    /// If the Raft logs are in files, this starts a background write once the in-memory buffer is
-    /// full. If they are in the database, this commits the entries immediately. That commit is
-    /// synced only if `may_sync` is `true` and a sync is due.
-    pub(super) fn keep(&mut self, bytes: usize, may_sync: bool) -> Result<(), StoreError> {
-        if self.writes_behind {
-            if self.memtables.is_full() {
-                self.write_behind(Vec::new())?;
-            }
-            return Ok(());
+    /// Limits how much applied data exists only in memory, by starting a background write once the
+    /// buffer is full. Call this after applying entries.
+    pub(super) fn keep(&mut self) -> Result<(), StoreError> {
+        if self.memtables.is_full() {
+            self.write_behind(Vec::new())?;
         }
-        let durability = if may_sync && self.is_long_unsynced() {
-            Durability::Immediate
-        } else {
-            Durability::None
-        };
-        self.unsynced_bytes = self.unsynced_bytes.saturating_add(bytes);
-        self.write(&mut [], durability)
+        Ok(())
     }
 
     pub(super) const fn is_long_unsynced(&self) -> bool {
@@ -138,13 +111,6 @@ impl Commits {
             let added = work.iter().map(|queued| queued.operation.rows()).sum();
             tables.sweep(&mut self.garbage, SWEEP_ROWS.max(added))
         })?;
-        let appends = work
-            .iter()
-            .filter(|queued| matches!(queued.operation, Operation::Append { .. }))
-            .count();
-        self.counters
-            .appends
-            .fetch_add(appends as u64, Ordering::Relaxed);
         let bytes = work.iter().map(|queued| queued.bytes).sum();
         self.written(durability, bytes);
         Ok(())
@@ -156,7 +122,6 @@ impl Commits {
     /// `flushes` holds the flush operations that are waiting for the new write, and each of them
     /// receives its result.
     pub(super) fn write_behind(&mut self, flushes: Vec<Queued>) -> Result<(), StoreError> {
-        debug_assert!(self.writes_behind, "the logs must be in files");
         if let Err(error) = self.join() {
             refuse(flushes, &error);
             return Err(error);
@@ -254,16 +219,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use openraft::EntryPayload;
-    use openraft::storage::IOFlushed;
     use openraft::testing::log_id;
     use redb::backends::InMemoryBackend;
     use redb::{ReadableDatabase as _, ReadableTableMetadata as _};
-    use tokio::sync::Semaphore;
 
     use super::super::group::Group;
     use super::super::inner::create_tables;
-    use super::super::operation::Flushed;
-    use super::super::schema::{DATA, LOG};
+    use super::super::schema::DATA;
     use super::*;
     use crate::kv::types::{Applied, Command, Entry, TypeConfig};
 
@@ -275,45 +237,10 @@ mod tests {
         Arc::new(db)
     }
 
-    fn commits(folder: DataFolder, writes_behind: bool) -> Commits {
+    fn commits(folder: DataFolder) -> Commits {
         let (memtables, failure) = (Arc::new(MemTables::new(1 << 20)), Arc::new(Failure::new()));
         let (db, folder) = (database(), Arc::new(folder));
-        Commits::new(db, memtables, writes_behind, failure, folder)
-    }
-
-    /// Simulates a writer whose queue is never empty, so that it has no idle time in which to
-    /// delete purged entries.
-    #[test]
-    fn purged_entries_are_removed_as_fast_as_new_ones_are_appended() {
-        const ENTRIES: u64 = 2_000;
-        let parent = tempfile::tempdir().unwrap();
-        let folder = DataFolder::open(&parent.path().join("data"), "test.example", 1).unwrap();
-        let mut commits = commits(folder, false);
-        let group = Arc::new(Group::load(&commits.db, 1, None).unwrap().0);
-        for round in 1..=10 {
-            let first = round * ENTRIES;
-            let append = Operation::Append {
-                entries: (first..first + ENTRIES).map(|i| (i, vec![7])).collect(),
-                mark: round,
-                flushed: Flushed::new(IOFlushed::noop()),
-            };
-            let purge = Operation::Purge {
-                upto: log_id::<TypeConfig>(1, 1, first - 1),
-            };
-            for operation in [append, purge] {
-                let place = Arc::new(Semaphore::new(1)).try_acquire_owned();
-                let queued = Queued {
-                    group: Arc::clone(&group),
-                    operation,
-                    bytes: 0,
-                    _permit: place.unwrap(),
-                };
-                commits.write(&mut [queued], Durability::None).unwrap();
-            }
-            let log = commits.db.begin_read().unwrap().open_table(LOG).unwrap();
-            let rows = log.len().unwrap();
-            assert!(rows <= 2 * ENTRIES, "round {round}: {rows} rows");
-        }
+        Commits::new(db, memtables, failure, folder)
     }
 
     /// Returns a pseudo-random number below `most`, using xorshift.
@@ -331,7 +258,7 @@ mod tests {
     fn responses_do_not_depend_on_where_the_rows_are_stored() {
         let parent = tempfile::tempdir().unwrap();
         let folder = DataFolder::open(&parent.path().join("data"), "test.example", 1).unwrap();
-        let mut commits = commits(folder, true);
+        let mut commits = commits(folder);
         let group = Arc::new(Group::load(&commits.db, 1, None).unwrap().0);
         let (mut held, mut seed) = (BTreeSet::new(), 4_711);
         let (empty, mut applied_on_task) = (database(), 0);

@@ -10,24 +10,20 @@ use redb::{Database, ReadableDatabase as _};
 
 use super::error::StoreError;
 use super::growth::Growth;
-use super::in_database::tail::Tail;
 use super::schema::{
-    CLUSTER, DATA, LOG, META, Machine, MachineState, PURGED, VOTE, data_end, data_key, decode,
-    generation_of, read_record,
+    CLUSTER, DATA, META, Machine, MachineState, data_end, data_key, decode, generation_of,
 };
 use super::snapshot::SnapshotFile;
 use super::snapshot_check::DamageFlag;
 use super::sweep::Garbage;
 use crate::kv::lock::lock;
-use crate::kv::types::{Entry, LogId, StoredMembership, Vote};
+use crate::kv::types::StoredMembership;
 
-/// A group's latest committed state and the newest entries of its log.
+/// A group's latest committed state.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: u64,
-    pub(super) tail: Tail,
     machine: Mutex<Machine>,
-    vote: Mutex<Option<Vote>>,
     pub(super) snapshot: Mutex<Option<SnapshotFile>>,
     /// A flag that is set if the group's snapshot file turns out to be damaged while it is being
     /// sent to a follower.
@@ -38,60 +34,32 @@ pub(super) struct Group {
     next_generation: AtomicU64,
 }
 
-/// Obsolete database rows of a group that had not been deleted yet when the node last stopped, for
-/// example because it crashed.
-#[derive(Debug, Default)]
-pub(super) struct Leftover {
-    pub(super) purged_upto: Option<u64>,
-    pub(super) generations: Vec<u64>,
-}
-
-impl Leftover {
-    /// Returns the ranges of rows that the writer thread should delete.
-    pub(super) fn garbage(self, group: u64) -> impl Iterator<Item = Garbage> {
-        let log = self.purged_upto.map(|upto| Garbage::Log { group, upto });
-        let data = self
-            .generations
-            .into_iter()
-            .map(move |generation| Garbage::Generation { group, generation });
-        log.into_iter().chain(data)
-    }
-}
-
 impl Group {
-    /// Loads the state of group `id` from the database.
+    /// Loads the state of group `id` from the database. Also returns its obsolete rows that had not been
+    /// deleted yet when the node last stopped.
     pub(super) fn load(
         db: &Database,
         id: u64,
         snapshot: Option<SnapshotFile>,
-    ) -> Result<(Self, Leftover), StoreError> {
+    ) -> Result<(Self, Vec<Garbage>), StoreError> {
         let tx = db
             .begin_read()
             .map_err(StoreError::database("begin reading"))?;
         let meta = tx
             .open_table(META)
             .map_err(StoreError::database("open a table"))?;
-        let vote = read_record(&meta, id, VOTE, "vote")?;
-        let purged: Option<LogId> = read_record(&meta, id, PURGED, "purged log id")?;
         let Machine { state, membership } = Machine::read(&meta, id)?;
-
-        let mut leftover = Leftover::default();
-        let mut last = None;
-        if let Some((first_index, last_log_id)) = log_ends(&tx, id)? {
-            last = Some(last_log_id);
-            if let Some(purged) = purged
-                && first_index <= purged.index
-            {
-                leftover.purged_upto = Some(purged.index);
-            }
-        }
 
         let generations = generations(&tx, id)?;
         let newest_stored = generations.last().copied().unwrap_or(0);
         let newest = newest_stored.max(state.generation);
-        leftover.generations = generations
+        let leftover = generations
             .into_iter()
             .filter(|&generation| generation != state.generation)
+            .map(|generation| Garbage {
+                group: id,
+                generation,
+            })
             .collect();
         let snapshot_end = snapshot
             .as_ref()
@@ -101,9 +69,7 @@ impl Group {
         let group = Self {
             id,
             growth: Arc::new(Growth::new(entries_since_snapshot)),
-            tail: Tail::new(last, purged),
             machine: Mutex::new(Machine { state, membership }),
-            vote: Mutex::new(vote),
             snapshot: Mutex::new(snapshot),
             snapshot_damage: DamageFlag::default(),
             cluster: Meta::restored(cluster(&tx, id, state.generation)?.unwrap_or_default()),
@@ -140,45 +106,11 @@ impl Group {
         }
     }
 
-    /// Returns the last durable vote.
-    pub(super) fn vote(&self) -> Option<Vote> {
-        *lock(&self.vote)
-    }
-
-    pub(super) fn publish_vote(&self, vote: Vote) {
-        *lock(&self.vote) = Some(vote);
-    }
-
     /// Returns an unused generation number. A generation is one version of the group's keys and
     /// values, such as the version loaded from a snapshot.
     pub(super) fn new_generation(&self) -> u64 {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
-}
-
-/// Returns the index of the group's first log entry in the database, and the log ID of its last
-/// entry. Returns `None` if the database has no entries for the group.
-fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId)>, StoreError> {
-    let log = tx
-        .open_table(LOG)
-        .map_err(StoreError::database("open a table"))?;
-    let mut entries = log
-        .range((group, 0)..=(group, u64::MAX))
-        .map_err(StoreError::database("read the log"))?;
-    let Some(first) = entries.next() else {
-        return Ok(None);
-    };
-    let (first_key, first_value) = first.map_err(StoreError::database("read the log"))?;
-    let (_group, first_index) = first_key.value();
-    let last_value = match entries.next_back() {
-        Some(last) => {
-            let (_key, value) = last.map_err(StoreError::database("read the log"))?;
-            value
-        }
-        None => first_value,
-    };
-    let last: Entry = decode(group, "log entry", last_value.value())?;
-    Ok(Some((first_index, last.log_id)))
 }
 
 /// Reads the cluster state that is stored in the given version (`generation`) of a group's data.

@@ -23,7 +23,7 @@ use super::group::Group;
 use super::limits::{COMMIT_DEADLINE, GROUPS, QUEUE_BYTES};
 use super::memtable::MemTables;
 use super::operation::{Done, Message, Operation, Queued};
-use super::schema::{DATA, LOG, MACHINE, META, MachineState, PURGED, VOTE, data_key, read_record};
+use super::schema::{DATA, MACHINE, META, MachineState, data_key, read_record};
 use super::snapshot::{Header, SnapshotFile, final_path, remove, rename, replace, temporary_path};
 use super::sweep::Garbage;
 use crate::kv::folder::DataFolder;
@@ -45,9 +45,8 @@ pub(super) struct Inner {
     pub(super) db: Arc<Database>,
     /// The applied rows that are not in the database yet.
     pub(super) memtables: Arc<MemTables>,
-    /// The file-based storage for the Raft logs of all groups, or `None` if the logs are in the
-    /// database.
-    pub(super) logs: Option<LogStore>,
+    /// The file-based storage for the Raft logs of all groups.
+    pub(super) logs: LogStore,
     pub(super) disk: DiskWatch,
     pub(super) sender: mpsc::Sender<Message>,
     /// Limits the total size of the operations in the writer's queue.
@@ -78,7 +77,7 @@ impl Inner {
         let snapshot = lock(&self.found).remove(&id);
         let (group, leftover) = Group::load(&self.db, id, snapshot)?;
         let group = Arc::new(group);
-        for garbage in leftover.garbage(id) {
+        for garbage in leftover {
             self.remove_later(&group, garbage);
         }
         groups.insert(id, Arc::clone(&group));
@@ -94,9 +93,7 @@ impl Inner {
         }
         // Delete the log next. A group can be opened with data but no log, but not with a log and
         // no data.
-        if let Some(logs) = &self.logs {
-            logs.delete_group(GroupId::new(id)).await?;
-        }
+        self.logs.delete_group(GroupId::new(id)).await?;
         let generation = group.new_generation();
         self.call(&group, NO_PAYLOAD, |done| Operation::Erase {
             generation,
@@ -153,9 +150,9 @@ impl Inner {
     }
 
     /// Returns whether applied rows may stay in memory until the writer thread stores them later.
-    /// Returns `false` if the logs are in the database, or if the store has failed or was closed.
+    /// Returns `false` if the store has failed or was closed.
     pub(super) fn buffers_applied_rows(&self) -> bool {
-        self.logs.is_some() && !self.sender.is_closed() && !self.failure.has_happened()
+        !self.sender.is_closed() && !self.failure.has_happened()
     }
 
     /// Looks up `key` among the applied changes that are not in the database yet.
@@ -206,7 +203,7 @@ impl Inner {
     ///
     /// Sending through the returned slot cannot fail. If the writer has stopped by then, the
     /// operation is dropped, and the task that waits for its result gets an error.
-    pub(super) async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, StoreError> {
+    async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, StoreError> {
         let permits = bytes / BYTES_PER_PERMIT + 1;
         // An operation larger than the whole budget takes the whole budget.
         let cost = u32::try_from(permits.min(QUEUE_PERMITS)).unwrap_or(u32::MAX);
@@ -274,27 +271,21 @@ impl Inner {
 
     /// Asks the writer thread to store the applied entries, and to sync them if `durable` is
     /// `true`.
-    ///
-    /// Returns immediately if the Raft logs are stored in the database, because applied entries are
-    /// then always committed right away.
     async fn write_applied(&self, group: &Arc<Group>, durable: bool) -> Result<(), StoreError> {
-        if self.logs.is_none() {
-            return Ok(());
-        }
         self.call(group, NO_PAYLOAD, |done| Operation::Flush { durable, done })
             .await
     }
 }
 
 /// Space in the writer's queue that is reserved for one operation.
-pub(super) struct Slot<'a> {
+struct Slot<'a> {
     sender: mpsc::Permit<'a, Message>,
     permit: OwnedSemaphorePermit,
     bytes: usize,
 }
 
 impl Slot<'_> {
-    pub(super) fn send(self, group: &Arc<Group>, operation: Operation) {
+    fn send(self, group: &Arc<Group>, operation: Operation) {
         self.sender.send(Message::Work(Queued {
             group: Arc::clone(group),
             operation,
@@ -309,32 +300,12 @@ pub(super) fn create_tables(db: &Database) -> Result<(), StoreError> {
     let tx = db
         .begin_write()
         .map_err(StoreError::database("begin writing"))?;
-    tx.open_table(LOG)
-        .map(drop)
-        .map_err(StoreError::database("create the log"))?;
     tx.open_table(META)
         .map(drop)
         .map_err(StoreError::database("create the records"))?;
     tx.open_table(DATA)
         .map(drop)
         .map_err(StoreError::database("create the data"))?;
-    tx.commit().map_err(StoreError::database("commit"))
-}
-
-/// Removes the logs and votes from the database after they have moved into files.
-pub(super) fn drop_logs(db: &Database) -> Result<(), StoreError> {
-    let tx = db
-        .begin_write()
-        .map_err(StoreError::database("begin writing"))?;
-    tx.delete_table(LOG)
-        .map_err(StoreError::database("remove the log"))?;
-    tx.open_table(LOG)
-        .map(drop)
-        .map_err(StoreError::database("create the log"))?;
-    tx.open_table(META)
-        .map_err(StoreError::database("open the records"))?
-        .retain(|(_, field), _| !matches!(field, VOTE | PURGED))
-        .map_err(StoreError::database("remove the votes"))?;
     tx.commit().map_err(StoreError::database("commit"))
 }
 

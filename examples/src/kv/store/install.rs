@@ -57,7 +57,7 @@ impl GroupMachine {
 
         let generation = self.group.new_generation();
         if let Err(error) = self.load(file, generation).await {
-            let garbage = Garbage::Generation {
+            let garbage = Garbage {
                 group: self.group.id,
                 generation,
             };

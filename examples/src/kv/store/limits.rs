@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The maximum total size of queued and in-progress write operations, in bytes. At the limit,
 /// callers wait until a commit frees space.
 ///
-/// 32 MiB holds a few hundred full batches of log entries. That is far more than is needed to keep
+/// 32 MiB holds dozens of full batches of commands. That is far more than is needed to keep
 /// a disk busy, and is modest compared with the database cache.
 pub const QUEUE_BYTES: usize = 32 * 1024 * 1024;
 
@@ -14,8 +14,7 @@ pub const QUEUE_BYTES: usize = 32 * 1024 * 1024;
 pub const QUEUE_OPERATIONS: usize = 4096;
 
 /// The maximum total size of the queued operations that are combined into one commit, in bytes.
-/// This limits how long an fsync takes, and therefore how long saving a vote can be delayed by an
-/// earlier commit.
+/// This limits how long an fsync takes, and therefore how long it delays the next commands.
 pub const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
 /// The maximum number of queued operations that are combined into one commit.
@@ -27,12 +26,8 @@ pub const BATCH_OPERATIONS: usize = 1024;
 /// must not appear healthy.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The maximum total size of the log entries that one read returns for replication, in bytes. A
-/// read always returns at least one entry.
-///
-/// openraft limits only the number of entries in an append request, so this constant is what limits
-/// the size of the request.
-pub const READ_BYTES: usize = 1024 * 1024;
+/// The size in bytes of the entries that are read at a time while an old log is moved into files.
+pub const MOVE_BYTES: usize = 1024 * 1024;
 
 /// The maximum total size of the commands that are applied in one batch, in bytes. This limits
 /// memory use while a lagging group catches up.
@@ -46,15 +41,7 @@ pub const APPLY_ENTRIES: usize = 512;
 /// applies larger batches, because copying and hashing them would keep other tasks waiting.
 pub const APPLY_INLINE_BYTES: usize = 64 * 1024;
 
-/// The maximum size of each group's cache of durable log entries, in bytes. At the limit, the
-/// oldest entries are evicted.
-///
-/// With the cache, replication and the state machine rarely have to read from disk. The caches of
-/// 64 groups use at most 16 MiB in total.
-pub const TAIL_BYTES: usize = 256 * 1024;
-
-/// The size of the log entry cache that all groups share, in bytes. This cache is only used when
-/// the Raft logs are stored in files.
+/// The size of the log entry cache that all groups share, in bytes.
 pub const LOG_CACHE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The size that a log file may reach before a new file is started, in bytes. In addition to the
@@ -92,11 +79,11 @@ pub const SPACE_PAUSE: Duration = Duration::from_secs(1);
 /// measurement took. This keeps the measurements of large groups from occupying the disk.
 pub const MEASURE_PAUSE_FACTOR: u32 = 4;
 
-/// The number of obsolete rows that one commit deletes. Rows become obsolete when a log is purged
+/// The number of obsolete rows that one commit deletes. Rows become obsolete when a group is erased
 /// or a snapshot is installed.
 ///
-/// Deletion is spread over many commits, so that purging 10,000 entries does not delay saving a
-/// vote. A commit that adds more rows than this limit may delete as many rows as it adds.
+/// Deletion is spread over many commits, so that replacing a large state does not delay other
+/// groups. A commit that adds more rows than this limit may delete as many rows as it adds.
 /// Otherwise, the database file of a busy node would keep growing.
 pub const SWEEP_ROWS: usize = 512;
 

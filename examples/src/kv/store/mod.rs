@@ -6,12 +6,11 @@
 //! ```
 //!
 //! After a crash the database may lag behind the log, and the missing committed entries are applied
-//! again. A directory created by version 0.1.0 also has its logs in the database, until they
-//! are [moved](Store::move_logs).
+//! again.
 //!
 //! | Modules | Purpose |
 //! | --- | --- |
-//! | `log`, `in_database`, `moving` | log storage in both layouts, and migration between them |
+//! | `log`, `old_logs` | log storage; moving the logs of version 0.1.0 out of the database |
 //! | `machine`, `builder`, `install` | the state machine; building and installing snapshots |
 //! | `snapshot`, `descriptors` | the snapshot file; retries when file descriptors run out |
 //! | `inner` | shared state: the database, the write queue and the groups |
@@ -34,14 +33,13 @@ mod error;
 mod failure;
 mod group;
 mod growth;
-mod in_database;
 mod inner;
 mod install;
 pub mod limits;
 mod log;
 mod machine;
 mod memtable;
-mod moving;
+mod old_logs;
 mod operation;
 mod schema;
 mod snapshot;
@@ -68,8 +66,7 @@ use tokio::time::timeout;
 
 use self::commits::Commits;
 use self::failure::Failure;
-use self::in_database::DatabaseLog;
-use self::inner::{Inner, QUEUE_PERMITS, blocking, create_tables, drop_logs};
+use self::inner::{Inner, QUEUE_PERMITS, blocking, create_tables};
 use self::limits::{
     CACHE_BYTES, COMMIT_DEADLINE, LOG_CACHE_BYTES, LOG_SEGMENT_BYTES, MEMTABLE_BYTES,
     QUEUE_OPERATIONS, SNAPSHOT_BUILDS,
@@ -99,8 +96,7 @@ pub struct StoreOptions {
     /// buffer is full, its contents are written to the database. Defaults to 16 MiB.
     ///
     /// If the database is large, the buffer may grow to four times this size. A second buffer may
-    /// be in memory while it is being written. This option only applies if the Raft logs are stored
-    /// in files.
+    /// be in memory while it is being written.
     pub memtable_bytes: usize,
 }
 
@@ -146,7 +142,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the database and the logs in `folder`, creating them if necessary.
+    /// Opens the database and the logs in `folder`, creating them if necessary. Logs that
+    /// version 0.1.0 has left in the database are moved into files.
     ///
     /// Blocks, possibly for a long time: every file is read in full to verify its checksums.
     ///
@@ -174,43 +171,35 @@ impl Store {
     ///
     /// See [`Store::open`].
     pub fn open_on(
-        folder: DataFolder,
+        mut folder: DataFolder,
         backend: impl StorageBackend,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
         // The log store is created before the database, and the database before any group's log. If
         // the database exists, the log store must therefore exist too. If any group has a log, the
         // database must not be empty.
-        let logs = match folder.layout() {
-            Layout::LogsInDatabase => None,
-            Layout::LogsInFiles => Some(open_logs(&folder, folder.has_database())?),
-        };
+        let has_old_logs = folder.layout() == Layout::LogsInDatabase;
+        if has_old_logs {
+            old_logs::clear_files(&folder)?;
+        }
+        let logs = open_logs(&folder, folder.has_database() && !has_old_logs)?;
         let path = folder.database();
         let is_empty = backend.len().map_err(StoreError::file("read", &path))? == 0;
-        if is_empty
-            && let Some(logs) = &logs
-            && !logs.groups().is_empty()
-        {
+        if is_empty && !logs.groups().is_empty() {
             return Err(StoreError::DatabaseMissing { path });
         }
         let failure = Arc::new(Failure::new());
-        let disk = match &logs {
-            Some(logs) => logs.disk().clone(),
-            None => DiskWatch::new(folder.path()),
-        };
+        let disk = logs.disk().clone();
         let mut db = open_database(&path, backend, options.cache_bytes, &failure, &disk)?;
         create_tables(&db)?;
-        if folder.has_old_logs() {
-            drop_logs(&db)?;
-            folder
-                .note_no_old_logs()
-                .map_err(|error| StoreError::folder(folder.path(), error))?;
+        if has_old_logs {
+            old_logs::move_to_files(&db, &logs, &mut folder)?;
         }
+        old_logs::delete(&db)?;
+
         let snapshots = folder.snapshots();
         let found = snapshot::find_all(&snapshots)?;
-        if let Some(logs) = &logs {
-            space::compact(&mut db, &path, found.values(), logs)?;
-        }
+        space::compact(&mut db, &path, found.values(), &logs)?;
         let db = Arc::new(db);
         let folder = Arc::new(folder);
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
@@ -218,7 +207,6 @@ impl Store {
         let commits = Commits::new(
             Arc::clone(&db),
             Arc::clone(&memtables),
-            logs.is_some(),
             Arc::clone(&failure),
             Arc::clone(&folder),
         );
@@ -263,13 +251,9 @@ impl Store {
     /// still open, or if the store has failed or is corrupt.
     pub fn group(&self, id: u64) -> Result<(GroupLog, GroupMachine), StoreError> {
         let group = self.inner.group(id)?;
-        let log = match &self.inner.logs {
-            Some(logs) => {
-                GroupLog::in_files(logs.group(GroupId::new(id))?, Arc::clone(&self.inner))
-            }
-            None => DatabaseLog::new(Arc::clone(&self.inner), Arc::clone(&group)).into(),
-        };
-        group.count_stored(&self.inner, log.sizes().as_deref());
+        let log = self.inner.logs.group(GroupId::new(id))?;
+        let log = GroupLog::new(log, Arc::clone(&self.inner));
+        group.count_stored(&*log.sizes());
         Ok((log, GroupMachine::new(Arc::clone(&self.inner), group)))
     }
 
@@ -343,13 +327,12 @@ impl Store {
     /// Returns the write counters since the store was opened.
     pub fn stats(&self) -> StoreStats {
         let counters = &self.inner.counters;
-        let logs = self.inner.logs.as_ref().map(LogStore::stats);
+        let logs = self.inner.logs.stats();
         let synced = counters.synced.load(Ordering::Relaxed);
-        let appends = counters.appends.load(Ordering::Relaxed);
         StoreStats {
-            synced_commits: synced + logs.map_or(0, |logs| logs.syncs),
+            synced_commits: synced + logs.syncs,
             unsynced_commits: counters.unsynced.load(Ordering::Relaxed),
-            appends: appends + logs.map_or(0, |logs| logs.appends),
+            appends: logs.appends,
         }
     }
 
@@ -364,23 +347,9 @@ impl Store {
     ///
     /// This method is cancel safe.
     pub async fn failed(&self) -> StoreError {
-        let of_logs = async {
-            match &self.inner.logs {
-                Some(logs) => logs.failed().await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             error = self.inner.failure.first() => error,
-            error = of_logs => error.into(),
-        }
-    }
-
-    /// Returns whether the Raft logs are stored in the database or in separate files.
-    pub fn layout(&self) -> Layout {
-        match self.inner.logs {
-            Some(_) => Layout::LogsInFiles,
-            None => Layout::LogsInDatabase,
+            error = self.inner.logs.failed() => error.into(),
         }
     }
 
@@ -414,10 +383,8 @@ impl Store {
                 waited: COMMIT_DEADLINE,
             });
         }
-        if let Some(logs) = &self.inner.logs {
-            // Log store errors are reported through `Store::failed`.
-            drop(timeout(COMMIT_DEADLINE, logs.close()).await);
-        }
+        // Log store errors are reported through `Store::failed`.
+        drop(timeout(COMMIT_DEADLINE, self.inner.logs.close()).await);
         let thread = lock(&self.inner.writer).take();
         let Some(thread) = thread else { return Ok(()) };
         let ended = blocking(move || thread.join().map_err(|_| StoreError::Panicked));

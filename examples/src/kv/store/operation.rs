@@ -3,58 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::storage::IOFlushed;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::error::StoreError;
 use super::group::Group;
 use super::schema::Machine;
 use super::sweep::Garbage;
-use crate::kv::types::{Applied, Entry, LogId, TypeConfig, Vote};
+use crate::kv::types::{Applied, Entry};
 
 /// The channel on which an operation reports its result.
 pub(super) type Done<T> = oneshot::Sender<Result<T, StoreError>>;
 
-/// Holds the callback that tells openraft that an append has finished. If this value is dropped
-/// unused, it reports an error to the callback, so that the group does not hang when the writer
-/// thread dies.
-pub(super) struct Flushed(Option<IOFlushed<TypeConfig>>);
-
-impl Flushed {
-    pub(super) const fn new(callback: IOFlushed<TypeConfig>) -> Self {
-        Self(Some(callback))
-    }
-
-    pub(super) fn complete(mut self, result: Result<(), StoreError>) {
-        if let Some(callback) = self.0.take() {
-            callback.io_completed(result.map_err(Into::into));
-        }
-    }
-}
-
-impl Drop for Flushed {
-    fn drop(&mut self) {
-        if let Some(callback) = self.0.take() {
-            callback.io_completed(Err(StoreError::Closed.into()));
-        }
-    }
-}
-
 /// A write operation for one group.
 pub(super) enum Operation {
-    /// Appends encoded entries to the log, and syncs them to disk.
-    Append {
-        entries: Vec<(u64, Vec<u8>)>,
-        mark: u64,
-        flushed: Flushed,
-    },
-    /// Removes the log entries at and after the index `from`, and syncs the change to disk.
-    Truncate { from: u64, done: Done<()> },
-    /// Removes the log entries up to and including `upto`. The change is synced to disk, but the
-    /// caller does not wait for it.
-    Purge { upto: LogId },
-    /// Saves a vote, and syncs it to disk.
-    Vote { vote: Vote, done: Done<()> },
     /// Applies entries to the state machine. Readers see the changes immediately, but the changes
     /// are not synced to disk yet.
     Apply {
@@ -78,7 +39,7 @@ pub(super) enum Operation {
     Flush { durable: bool, done: Done<()> },
     /// Deletes obsolete rows from the database. The caller does not wait for the result.
     Remove { garbage: Garbage },
-    /// Deletes the log, vote and state of a stopped group, and syncs the change to disk. The group
+    /// Deletes the state of a stopped group, and syncs the change to disk. The group
     /// switches to a new, empty version of its keys and values, identified by `generation`.
     Erase { generation: u64, done: Done<()> },
 }
@@ -87,12 +48,7 @@ impl Operation {
     /// Returns whether the operation must be synced to disk before it is reported as complete.
     pub(super) const fn is_durable(&self) -> bool {
         match self {
-            Self::Append { .. }
-            | Self::Truncate { .. }
-            | Self::Purge { .. }
-            | Self::Vote { .. }
-            | Self::Switch { .. }
-            | Self::Erase { .. } => true,
+            Self::Switch { .. } | Self::Erase { .. } => true,
             Self::Flush { durable, .. } => *durable,
             Self::Apply { .. } | Self::Load { .. } | Self::Remove { .. } => false,
         }
@@ -101,16 +57,11 @@ impl Operation {
     /// Returns the maximum number of rows that the operation adds.
     pub(super) fn rows(&self) -> usize {
         match self {
-            Self::Append { entries, .. } => entries.len(),
             Self::Apply { entries, .. } => entries.len(),
             Self::Load { rows, .. } => rows.len(),
-            Self::Truncate { .. }
-            | Self::Purge { .. }
-            | Self::Vote { .. }
-            | Self::Switch { .. }
-            | Self::Flush { .. }
-            | Self::Remove { .. }
-            | Self::Erase { .. } => 0,
+            Self::Switch { .. } | Self::Flush { .. } | Self::Remove { .. } | Self::Erase { .. } => {
+                0
+            }
         }
     }
 
@@ -118,17 +69,14 @@ impl Operation {
     /// waiting.
     pub(super) fn complete(self, result: Result<(), StoreError>) {
         match self {
-            Self::Append { flushed, .. } => flushed.complete(result),
-            Self::Truncate { done, .. }
-            | Self::Vote { done, .. }
-            | Self::Load { done, .. }
+            Self::Load { done, .. }
             | Self::Switch { done, .. }
             | Self::Flush { done, .. }
             | Self::Erase { done, .. } => {
                 drop(done.send(result));
             }
             Self::Apply { answers, done, .. } => drop(done.send(result.map(|()| answers))),
-            Self::Purge { .. } | Self::Remove { .. } => {}
+            Self::Remove { .. } => {}
         }
     }
 }

@@ -10,21 +10,15 @@ use super::error::StoreError;
 use super::limits::{KEY_BYTES, RECORD_BYTES};
 use crate::kv::types::{LogId, StoredMembership};
 
-/// The table that holds the Raft logs of all groups. It maps a group ID and a log index to an
-/// entry.
-pub(super) const LOG: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("log");
 /// The table that holds the metadata of all groups. It maps a group ID and a field number, such as
-/// [`VOTE`], to a record.
+/// [`MACHINE`], to a record.
 pub(super) const META: TableDefinition<'static, (u64, u8), &[u8]> = TableDefinition::new("meta");
 /// The table that holds the keys and values of all groups. Each table key consists of the group ID,
 /// the version number (generation) of the group's data, and the client's key.
 pub(super) const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
 
-/// The field number in [`META`] of the last saved vote.
-pub(super) const VOTE: u8 = 1;
-/// The field number in [`META`] of the ID of the last purged log entry.
-pub(super) const PURGED: u8 = 2;
-/// The field number in [`META`] of the [`MachineState`].
+/// The field number in [`META`] of the [`MachineState`]. The numbers 1 and 2 belong to the
+/// [old logs](super::old_logs).
 pub(super) const MACHINE: u8 = 3;
 /// The field number in [`META`] of the last applied membership.
 pub(super) const MEMBERSHIP: u8 = 4;

@@ -192,21 +192,12 @@ impl Group {
     }
 
     /// Records in `growth` the sizes of the snapshot and the applied entries that are on disk when
-    /// the group opens. `log` is `None` if the log is in the database. The size of the database
-    /// file is then recorded instead.
-    pub(super) fn count_stored(&self, store: &Inner, log: Option<&dyn LogSizes>) {
-        match log {
-            Some(log) => {
-                let snapshot = lock(&self.snapshot)
-                    .as_ref()
-                    .map(|snapshot| snapshot.path.clone());
-                let log = log.bytes(self.uncovered());
-                self.growth.opened(snapshot.map_or(0, size), log);
-            }
-            None => {
-                let log_bytes = 0;
-                self.growth.opened(size(store.folder.database()), log_bytes);
-            }
-        }
+    /// the group opens.
+    pub(super) fn count_stored(&self, log: &dyn LogSizes) {
+        let snapshot = lock(&self.snapshot)
+            .as_ref()
+            .map(|snapshot| snapshot.path.clone());
+        let log = log.bytes(self.uncovered());
+        self.growth.opened(snapshot.map_or(0, size), log);
     }
 }

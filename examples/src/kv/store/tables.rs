@@ -8,14 +8,11 @@ use redb::{ReadableTableMetadata as _, Table, WriteTransaction};
 use super::error::StoreError;
 use super::memtable::{Frozen, Row};
 use super::operation::{Operation, Queued};
-use super::schema::{
-    DATA, LOG, MACHINE, MEMBERSHIP, META, Machine, MachineState, PURGED, VOTE, data_key, encode,
-};
+use super::schema::{DATA, MACHINE, MEMBERSHIP, META, Machine, MachineState, data_key, encode};
 use super::sweep::Garbage;
 
 /// The open tables of one write transaction.
 pub(super) struct Tables<'tx> {
-    pub(super) log: Table<'tx, (u64, u64), &'static [u8]>,
     meta: Table<'tx, (u64, u8), &'static [u8]>,
     pub(super) data: Table<'tx, &'static [u8], &'static [u8]>,
 }
@@ -23,9 +20,6 @@ pub(super) struct Tables<'tx> {
 impl<'tx> Tables<'tx> {
     pub(super) fn open(tx: &'tx WriteTransaction) -> Result<Self, StoreError> {
         Ok(Self {
-            log: tx
-                .open_table(LOG)
-                .map_err(StoreError::database("open the log"))?,
             meta: tx
                 .open_table(META)
                 .map_err(StoreError::database("open the records"))?,
@@ -44,27 +38,6 @@ impl<'tx> Tables<'tx> {
     ) -> Result<(), StoreError> {
         let group = queued.group.id;
         match &mut queued.operation {
-            Operation::Append { entries, .. } => {
-                for (index, bytes) in entries.iter() {
-                    self.log
-                        .insert((group, *index), bytes.as_slice())
-                        .map_err(StoreError::database("append"))?;
-                }
-            }
-            Operation::Truncate { from, .. } => self
-                .log
-                .retain_in((group, *from)..=(group, u64::MAX), |_, _| false)
-                .map_err(StoreError::database("truncate"))?,
-            Operation::Purge { upto } => {
-                self.record(group, PURGED, &encode(group, "purged log id", upto)?)?;
-                garbage.push_back(Garbage::Log {
-                    group,
-                    upto: upto.index,
-                });
-            }
-            Operation::Vote { vote, .. } => {
-                self.record(group, VOTE, &encode(group, "vote", vote)?)?;
-            }
             Operation::Load {
                 generation, rows, ..
             } => {
@@ -77,7 +50,7 @@ impl<'tx> Tables<'tx> {
             Operation::Switch { machine, .. } => {
                 let old = queued.group.state().generation;
                 self.record_machine(group, machine)?;
-                garbage.push_back(Garbage::Generation {
+                garbage.push_back(Garbage {
                     group,
                     generation: old,
                 });
@@ -86,12 +59,7 @@ impl<'tx> Tables<'tx> {
             Operation::Apply { .. } | Operation::Flush { .. } => {}
             Operation::Remove { garbage: rows } => garbage.push_back(*rows),
             Operation::Erase { generation, .. } => {
-                // Cancel pending purges: if the group is recreated, its new log reuses the purged
-                // indexes.
-                garbage.retain(
-                    |rows| !matches!(rows, Garbage::Log { group: owner, .. } if *owner == group),
-                );
-                garbage.push_back(Garbage::Generation {
+                garbage.push_back(Garbage {
                     group,
                     generation: queued.group.state().generation,
                 });
@@ -133,18 +101,13 @@ impl<'tx> Tables<'tx> {
             .map_err(StoreError::database("count the data"))
     }
 
-    /// Deletes a group's log and metadata. The group switches to a new, empty version of its keys
+    /// Deletes a group's metadata. The group switches to a new, empty version of its keys
     /// and values, identified by `generation`.
     fn erase(&mut self, group: u64, generation: u64) -> Result<(), StoreError> {
-        self.log
-            .retain_in((group, 0)..=(group, u64::MAX), |_, _| false)
-            .map_err(StoreError::database("erase a log"))?;
-        for field in [VOTE, PURGED, MEMBERSHIP] {
-            self.meta
-                .remove((group, field))
-                .map(drop)
-                .map_err(StoreError::database("erase a record"))?;
-        }
+        self.meta
+            .remove((group, MEMBERSHIP))
+            .map(drop)
+            .map_err(StoreError::database("erase a record"))?;
         let state = MachineState {
             generation,
             ..MachineState::default()

@@ -1,8 +1,8 @@
-//! The writer thread. It batches the operations of all groups, so that any number of appends share
-//! one fsync, and then notifies the waiting callers.
+//! The writer thread. It batches the operations of all groups, so that they share one
+//! fsync, and then notifies the waiting callers.
 //!
-//! Within a batch, entries are applied first, so that clients do not wait for the fsync of later
-//! appends. All other operations are then committed in arrival order with one fsync.
+//! Within a batch, entries are applied first, so that clients do not wait for an fsync.
+//! All other operations are then committed in arrival order with one fsync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -110,10 +110,7 @@ impl Writer {
     /// Executes a batch of queued operations. Its `Apply` operations run first, and then all its
     /// other operations are committed to the database.
     fn commit_all(&mut self, batch: Batch) -> Result<(), StoreError> {
-        // Allow a sync only if `rest` is empty. `rest` may append the entries that are being
-        // applied, and the applied index must not become durable before those entries.
-        let may_sync = batch.rest.is_empty();
-        if let Err(error) = self.apply(batch.applies, may_sync) {
+        if let Err(error) = self.apply(batch.applies) {
             refuse(batch.rest, &error);
             return Err(error);
         }
@@ -122,21 +119,19 @@ impl Writer {
                 .rest
                 .iter()
                 .all(|queued| matches!(queued.operation, Operation::Flush { .. }));
-        if self.commits.writes_behind && has_only_flushes {
+        if has_only_flushes {
             return self.commits.write_behind(batch.rest);
         }
         self.commit(batch.rest)
     }
 
-    /// Applies the entries in `work` and notifies the callers. If `may_sync` is `true` and many
-    /// commits have accumulated without a sync, also syncs the database to disk.
-    fn apply(&mut self, mut work: Vec<Queued>, may_sync: bool) -> Result<(), StoreError> {
+    /// Applies the entries in `work` and notifies the callers.
+    fn apply(&mut self, mut work: Vec<Queued>) -> Result<(), StoreError> {
         if work.is_empty() {
             return Ok(());
         }
         let applied = self.apply_each(&mut work);
-        let bytes = work.iter().map(|queued| queued.bytes).sum();
-        let kept = applied.and_then(|()| self.commits.keep(bytes, may_sync));
+        let kept = applied.and_then(|()| self.commits.keep());
         complete_all(work, &kept);
         kept
     }
@@ -206,16 +201,7 @@ pub(super) fn complete_all(work: Vec<Queued>, result: &Result<(), StoreError>) {
 /// Makes the result of a committed operation visible to readers. Call this before notifying the
 /// task that submitted the operation.
 fn publish(queued: &Queued) {
-    match &queued.operation {
-        Operation::Append { mark, .. } => queued.group.tail.durable(*mark),
-        Operation::Vote { vote, .. } => queued.group.publish_vote(*vote),
-        Operation::Switch { machine, .. } => queued.group.publish_machine(machine.clone()),
-        Operation::Truncate { .. }
-        | Operation::Purge { .. }
-        | Operation::Apply { .. }
-        | Operation::Load { .. }
-        | Operation::Flush { .. }
-        | Operation::Remove { .. }
-        | Operation::Erase { .. } => {}
+    if let Operation::Switch { machine, .. } = &queued.operation {
+        queued.group.publish_machine(machine.clone());
     }
 }

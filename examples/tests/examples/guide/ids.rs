@@ -1,21 +1,20 @@
 //! Groups whose Raft node IDs differ from the IDs in their certificates.
 
-#![expect(deprecated, reason = "these are the only tests of `memory::Machine`")]
-
 use std::collections::BTreeMap;
-use std::io::Cursor;
+use std::io::{self, Cursor};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, TryStreamExt as _};
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::type_config::alias::{DefaultEntryOf, EntryPayloadOf};
-use openraft::{BasicNode, Raft, RaftTypeConfig};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{BasicNode, EntryPayload, Raft};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_examples::memory::{Log, Machine, State};
+use quicraft_examples::memory::Log;
 use quicraft_manager::raft_config;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
 use quicraft_transport::{GroupId, Incarnation, RosterEntry, Transport};
-use serde::{Deserialize, Serialize};
 
 use super::custom_membership::Keep;
 
@@ -28,16 +27,55 @@ openraft::declare_raft_types!(
 const GROUP: GroupId = GroupId::new(1);
 const LIMIT: Duration = Duration::from_secs(60);
 
-#[derive(Default, Serialize, Deserialize)]
-struct Sum(u64);
+type Data = Cursor<Vec<u8>>;
 
-impl State for Sum {
-    type Command = u64;
-    type Answer = u64;
+/// A state machine that adds its commands up. The tests are too short to need snapshots.
+#[derive(Default)]
+pub(super) struct Sum(u64);
 
-    fn apply(&mut self, command: u64) -> u64 {
-        self.0 += command;
-        self.0
+impl RaftStateMachine<Named> for Sum {
+    type SnapshotData = Data;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<Named>>, StoredMembershipOf<Named>)> {
+        Ok(Default::default())
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Named>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            if let EntryPayload::Normal(command) = entry.payload {
+                self.0 += command;
+            }
+            if let Some(responder) = responder {
+                responder.send(self.0);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        Self(self.0)
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Named>, _: Data) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Named, Data>>> {
+        Ok(None)
+    }
+}
+
+impl RaftSnapshotBuilder<Named> for Sum {
+    type SnapshotData = Data;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Named, Data>> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -63,29 +101,19 @@ pub(super) fn transports() -> Vec<Transport> {
 }
 
 /// Has three nodes elect a leader, write, transfer leadership and write again.
-async fn a_group_works<C>(ids: NodeIds<C::NodeId>, names: [C::NodeId; 3])
-where
-    C: RaftTypeConfig<
-            D = u64,
-            R = u64,
-            Node = BasicNode,
-            Membership: From<BTreeMap<C::NodeId, BasicNode>>,
-            Payload = EntryPayloadOf<C>,
-            Entry = DefaultEntryOf<C>,
-        >,
-{
+async fn a_group_works(ids: NodeIds<String>, names: [String; 3]) {
     let transports = transports();
     let mut rafts = BTreeMap::new();
     let mut serving = Vec::new();
     for (transport, name) in transports.iter().zip(&names) {
         let handle = transport.handle();
-        let network = RaftFactory::<C, _>::with_ids(
+        let network = RaftFactory::<Named, _>::with_ids(
             &handle,
             GROUP,
             MemorySnapshots::<Cursor<Vec<u8>>>::new(),
             ids.clone(),
         );
-        let machine = Machine::<C, Sum>::default();
+        let machine = Sum::default();
         let config = Arc::new(raft_config::lan());
         let raft = Raft::new(name.clone(), config, network, Log::default(), machine).await;
         let raft = raft.unwrap();
@@ -147,5 +175,5 @@ pub(super) fn ids() -> NodeIds<String> {
 #[tokio::test]
 async fn node_ids_may_be_names() {
     let names = ["node-1", "node-2", "node-3"].map(str::to_owned);
-    a_group_works::<Named>(ids(), names).await;
+    a_group_works(ids(), names).await;
 }

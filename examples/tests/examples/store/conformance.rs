@@ -15,7 +15,7 @@ use super::{append_durably, apply, entry, open_folder, store_on};
 /// The location of the store's data. This is one type, so that the suite is compiled once.
 #[derive(Debug)]
 enum Medium {
-    Disk(Layout),
+    Disk,
     /// The store also has adjacent groups, whose rows the tested group must not see.
     Memory,
 }
@@ -25,9 +25,9 @@ impl StoreBuilder<TypeConfig, GroupLog, GroupMachine, (TempDir, Store)> for Medi
         &self,
     ) -> Result<((TempDir, Store), GroupLog, GroupMachine), StorageError<TypeConfig>> {
         let (directory, store) = match *self {
-            Self::Disk(layout) => {
+            Self::Disk => {
                 let directory = tempfile::tempdir().unwrap();
-                let folder = open_folder(directory.path(), layout);
+                let folder = open_folder(directory.path(), Layout::LogsInFiles);
                 (
                     directory,
                     Store::open(folder, StoreOptions::default()).unwrap(),
@@ -54,11 +54,7 @@ async fn with_adjacent_groups() -> (TempDir, Store) {
 /// The suite mostly waits, so the media are tested concurrently. A panic names the medium's thread.
 #[test]
 fn the_suite_passes_on_every_medium() {
-    let media = [
-        Medium::Disk(Layout::LogsInDatabase),
-        Medium::Disk(Layout::LogsInFiles),
-        Medium::Memory,
-    ];
+    let media = [Medium::Disk, Medium::Memory];
     thread::scope(|scope| {
         for medium in media {
             let named = thread::Builder::new().name(format!("{medium:?}"));

@@ -59,11 +59,9 @@ async fn run_group(
             promises.lock().unwrap().entry(group).or_default().term = index;
         }
         if index > 30 && index % 4 == 0 {
-            if store.layout() == Layout::LogsInFiles {
-                // With the logs in files, a purge is always preceded by a snapshot.
-                let mut builder = machine.get_snapshot_builder().await;
-                drop(builder.build_snapshot().await.unwrap());
-            }
+            // A purge is always preceded by a snapshot.
+            let mut builder = machine.get_snapshot_builder().await;
+            drop(builder.build_snapshot().await.unwrap());
             promises.lock().unwrap().entry(group).or_default().purged = index - 10;
             log.purge(log_id(index - 10)).await.unwrap();
         }
@@ -73,8 +71,8 @@ async fn run_group(
 
 /// Opens a store with its database on `disk` and a tiny memtable, so that write-behind starts
 /// almost immediately.
-fn open(path: &Path, disk: Disk, layout: Layout) -> Store {
-    let folder = open_folder(path, layout);
+fn open(path: &Path, disk: Disk) -> Store {
+    let folder = open_folder(path, Layout::LogsInFiles);
     let mut options = StoreOptions::default();
     options.memtable_bytes = 1_000;
     Store::open_on(folder, disk, options).unwrap()
@@ -88,9 +86,9 @@ struct Left {
 }
 
 /// Runs all groups until the power fails.
-async fn run_until_the_power_fails(seed: u64, layout: Layout) -> Left {
+async fn run_until_the_power_fails(seed: u64) -> Left {
     let (disk, running) = (Disk::new(), tempfile::tempdir().unwrap());
-    let store = open(running.path(), disk.clone(), layout);
+    let store = open(running.path(), disk.clone());
     let steps = Arc::new(RwLock::new(()));
     let promises = Promises::default();
     let (total, mut reached) = watch::channel(0);
@@ -109,10 +107,7 @@ async fn run_until_the_power_fails(seed: u64, layout: Layout) -> Left {
         .unwrap()
         .unwrap();
     // Log files cannot be copied in the middle of a step. A write-behind may still be running.
-    let no_step = match layout {
-        Layout::LogsInFiles => Some(steps.write().await),
-        _ => None,
-    };
+    let no_step = steps.write().await;
     // Read the acknowledgements before copying the disk, so that the copy includes all of them.
     let promised = promises.lock().unwrap().clone();
     let crashed = disk.crash(seed);
@@ -204,14 +199,15 @@ async fn check_group(store: &Store, group: u64, promised: Acknowledged) {
     }
 }
 
-async fn crash_at_any_moment(layout: Layout) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_acknowledged_is_lost_at_a_crash() {
     for seed in 0..16 {
-        let left = run_until_the_power_fails(seed, layout).await;
+        let left = run_until_the_power_fails(seed).await;
         // A second crash right after recovery changes nothing.
         let mut disk = left.disk;
         for again in 0..2 {
             let folder = copied(&left.folder.path().join("data"));
-            let store = open(&folder.path().join("data"), disk.clone(), layout);
+            let store = open(&folder.path().join("data"), disk.clone());
             for (&group, &promised) in &left.promised {
                 check_group(&store, group, promised).await;
             }
@@ -220,12 +216,16 @@ async fn crash_at_any_moment(layout: Layout) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_at_a_crash() {
-    crash_at_any_moment(Layout::LogsInDatabase).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_at_a_crash_with_write_behind() {
-    crash_at_any_moment(Layout::LogsInFiles).await;
+#[tokio::test]
+async fn a_graceful_close_leaves_nothing_to_reapply() {
+    let disk = Disk::new();
+    let (_folder, store) = store_on(disk.clone());
+    let (_, mut machine) = store.group(1).unwrap();
+    apply(&mut machine, vec![entry(1, 1)]).await.unwrap();
+    let state = store.state(1).unwrap();
+    store.close().await.unwrap();
+    for seed in 0..8 {
+        let (_folder, store) = store_on(disk.crash(seed));
+        assert_eq!(store.state(1).unwrap(), state);
+    }
 }

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
 
 use super::{append_durably, apply, log_id, open_folder, put};
+use crate::support::wait_until_unlocked;
 
 const GROUP: u64 = 5;
 const VALUE: &str = "balance=1000";
@@ -30,12 +31,7 @@ fn open(path: &Path) -> Result<Store, StoreError> {
 
 /// Returns the data directory of a stopped node that has stored [`VALUE`].
 async fn stopped() -> TempDir {
-    stopped_in(Layout::LogsInFiles).await
-}
-
-async fn stopped_in(layout: Layout) -> TempDir {
     let data = tempfile::tempdir().unwrap();
-    drop(open_folder(data.path(), layout));
     let store = open(data.path()).unwrap();
     let (mut log, mut machine) = store.group(GROUP).unwrap();
     let entries = vec![put(1, "account", VALUE)];
@@ -101,8 +97,7 @@ fn zero(path: &Path) {
 #[tokio::test]
 async fn a_database_that_was_damaged_while_stopped_is_refused_at_every_start() {
     for damage in [flip, truncate, zero] {
-        // A log store would unlock its directory only some time after a failed start.
-        let data = stopped_in(Layout::LogsInDatabase).await;
+        let data = stopped().await;
         damage(&data.path().join("kv.redb"));
         for _ in 0..2 {
             let error = open(data.path()).unwrap_err();
@@ -111,6 +106,8 @@ async fn a_database_that_was_damaged_while_stopped_is_refused_at_every_start() {
                 "{error:?}"
             );
             assert!(error.to_string().contains("kv.redb"), "{error}");
+            // The log store unlocks its directory only some time after a failed start.
+            wait_until_unlocked(&data.path().join("logs/lock"));
         }
     }
 }

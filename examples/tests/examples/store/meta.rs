@@ -105,7 +105,7 @@ async fn an_erased_group_starts_empty_after_a_crash() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let open = |disk: &Disk| {
-        let folder = open_folder(&path, Layout::LogsInDatabase);
+        let folder = open_folder(&path, Layout::LogsInFiles);
         Store::open_on(folder, disk.clone(), StoreOptions::default()).unwrap()
     };
     let store = open(&disk);

@@ -1,17 +1,14 @@
 //! Tests of `kv`'s store, and helpers that build stores and entries for them.
 
 mod behind;
-mod bounds;
 mod conformance;
 mod crash;
 mod damage;
 mod disk;
 mod failing;
 mod folder;
-mod log;
 mod meta;
 mod moving;
-mod order;
 mod snapshots;
 
 use std::path::Path;
@@ -40,11 +37,11 @@ fn open_folder(path: &Path, layout: Layout) -> DataFolder {
 /// Creates a data directory, which is deleted with the guard.
 fn folder() -> (TempDir, DataFolder) {
     let parent = tempfile::tempdir().unwrap();
-    let folder = open_folder(&parent.path().join("data"), Layout::LogsInDatabase);
+    let folder = open_folder(&parent.path().join("data"), Layout::LogsInFiles);
     (parent, folder)
 }
 
-/// Opens a store on `backend`. The directory holds only snapshots, and is deleted with the guard.
+/// Opens a store on `backend`. The directory holds only logs and snapshots, and is deleted with the guard.
 fn store_on(backend: impl StorageBackend) -> (TempDir, Store) {
     let (parent, folder) = folder();
     let store = Store::open_on(folder, backend, StoreOptions::default()).unwrap();

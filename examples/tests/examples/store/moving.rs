@@ -1,4 +1,4 @@
-//! Logs move from the database into files intact, and only on request.
+//! Logs move from the database into files intact when the store opens.
 
 use std::fs;
 use std::path::Path;
@@ -6,13 +6,22 @@ use std::path::Path;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine as _};
 use quicraft_examples::kv::types::Vote;
 use quicraft_examples::kv::{DataFolder, FolderError, Layout, Store, StoreOptions};
+use redb::{Database, ReadableDatabase as _, TableDefinition};
+use serde::Serialize;
 
 use super::{append_durably, apply, entry, log_id, open_folder};
-use crate::support::CLUSTER;
+use crate::support::{CLUSTER, wait_until_unlocked};
 
 const GROUPS: u64 = 3;
 const LAST: u64 = 700;
 const PURGED: u64 = 40;
+
+const LOG: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("log");
+const META: TableDefinition<'_, (u64, u8), &[u8]> = TableDefinition::new("meta");
+
+fn encoded(record: &impl Serialize) -> Vec<u8> {
+    bincode::serde::encode_to_vec(record, bincode::config::standard()).unwrap()
+}
 
 fn open(path: &Path) -> Store {
     let folder = open_folder(path, Layout::LogsInFiles);
@@ -21,20 +30,38 @@ fn open(path: &Path) -> Store {
 
 /// Creates a data directory in the layout of version 0.1.0.
 async fn former(path: &Path) {
-    let folder = open_folder(path, Layout::LogsInDatabase);
-    let store = Store::open(folder, StoreOptions::default()).unwrap();
+    let store = open(path);
     for group in 1..=GROUPS {
-        let (mut log, mut machine) = store.group(group).unwrap();
-        let entries: Vec<_> = (0..=LAST).map(|index| entry(group, index)).collect();
-        append_durably(&mut log, entries.clone()).await;
+        let (_, mut machine) = store.group(group).unwrap();
+        let entries = (0..=LAST).map(|index| entry(group, index)).collect();
         apply(&mut machine, entries).await.unwrap();
-        log.save_vote(&Vote::new(7 + group, 1)).await.unwrap();
-        log.purge(log_id(PURGED)).await.unwrap();
+    }
+    store.close().await.unwrap();
+    drop(store);
+    wait_until_unlocked(&path.join("lock"));
+
+    let db = Database::open(path.join("kv.redb")).unwrap();
+    let tx = db.begin_write().unwrap();
+    let mut log = tx.open_table(LOG).unwrap();
+    let mut meta = tx.open_table(META).unwrap();
+    for group in 1..=GROUPS {
+        // Some purged entries have not been deleted yet.
+        for index in PURGED - 5..=LAST {
+            let bytes = encoded(&entry(group, index));
+            log.insert((group, index), &*bytes).unwrap();
+        }
+        let vote = encoded(&Vote::new(7 + group, 1));
+        meta.insert((group, 1), &*vote).unwrap();
+        meta.insert((group, 2), &*encoded(&log_id(PURGED))).unwrap();
     }
     // Add a group that has a vote but no entries.
-    let (mut log, _) = store.group(GROUPS + 1).unwrap();
-    log.save_vote(&Vote::new(3, 2)).await.unwrap();
-    store.close().await.unwrap();
+    let vote = encoded(&Vote::new(3, 2));
+    meta.insert((GROUPS + 1, 1), &*vote).unwrap();
+    drop((log, meta));
+    tx.commit().unwrap();
+
+    let stamp = format!("format = 1\ncluster = \"{CLUSTER}\"\nnode = 1\n");
+    fs::write(path.join("identity.toml"), stamp).unwrap();
 }
 
 async fn assert_whole(store: &Store) {
@@ -60,37 +87,22 @@ async fn assert_whole(store: &Store) {
 }
 
 #[tokio::test]
-async fn logs_are_moved_intact_and_only_on_request() {
+async fn logs_are_moved_intact_when_the_store_opens() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     former(&path).await;
 
-    let store = open(&path);
-    assert_eq!(store.layout(), Layout::LogsInDatabase);
-    assert!(!store.folder().is_to_move_logs());
-    store.folder().move_logs_at_next_start().unwrap();
-    store.close().await.unwrap();
-    drop(store);
-
     // Files left by an interrupted attempt must not get in the way.
-    fs::create_dir(path.join("logs")).unwrap();
     fs::write(path.join("logs/0000000001.log"), "half").unwrap();
-    let store = open(&path);
-    assert!(store.folder().is_to_move_logs());
-    assert_eq!(store.move_logs().await.unwrap(), 4);
-    store.close().await.unwrap();
-    drop(store);
-
-    let store = open(&path);
-    assert_eq!(store.layout(), Layout::LogsInFiles);
-    assert!(!store.folder().is_to_move_logs());
-    assert!(
-        !path.join("move-logs").exists(),
-        "the old logs were removed from the database"
-    );
-    assert_whole(&store).await;
-    store.close().await.unwrap();
-    drop(store);
+    for _ in 0..2 {
+        let store = open(&path);
+        assert_whole(&store).await;
+        store.close().await.unwrap();
+    }
+    wait_until_unlocked(&path.join("lock"));
+    let db = Database::open(path.join("kv.redb")).unwrap();
+    let old_log = db.begin_read().unwrap().open_table(LOG).map(drop);
+    assert!(old_log.is_err(), "the old logs are still in the database");
 
     // Version 0.1.0 opens a directory this way, and must not mistake it for one with empty
     // logs.

@@ -4,21 +4,17 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 
 use bytes::Bytes;
-use futures_util::poll;
 use openraft::Snapshot;
-use openraft::storage::{
-    RaftLogStorage as _, RaftSnapshotBuilder as _, RaftStateMachine as _, StorageHelper,
-};
-use openraft::testing::log_id as openraft_log_id;
+use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _, StorageHelper};
 use quicraft_examples::kv::received::CheckedSnapshots;
 use quicraft_examples::kv::store::GroupMachine;
-use quicraft_examples::kv::types::{Entry, SnapshotMeta};
-use quicraft_examples::kv::{Layout, Store, StoreError, StoreOptions, TypeConfig};
+use quicraft_examples::kv::types::SnapshotMeta;
+use quicraft_examples::kv::{Layout, Store, StoreError, StoreOptions};
 use quicraft_transport::openraft_010::{FileSnapshots, SnapshotIo as _, SnapshotSink as _};
 use tokio::io::AsyncReadExt as _;
 
 use super::disk::Disk;
-use super::{append_durably, apply, entry, log_id, open_folder, put, store_on};
+use super::{apply, entry, open_folder, put, store_on};
 
 /// Enough keys for an installation to need several batches.
 const KEYS: u64 = 3000;
@@ -242,7 +238,7 @@ async fn only_the_newest_snapshot_is_kept_and_found_again() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let open = || {
-        let folder = open_folder(&path, Layout::LogsInDatabase);
+        let folder = open_folder(&path, Layout::LogsInFiles);
         Store::open(folder, StoreOptions::default()).unwrap()
     };
     let files = || {
@@ -280,26 +276,23 @@ async fn state_lost_in_a_crash_is_restored_from_the_snapshot() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let open = |disk: Disk| {
-        let folder = open_folder(&path, Layout::LogsInDatabase);
+        let folder = open_folder(&path, Layout::LogsInFiles);
         Store::open_on(folder, disk, StoreOptions::default()).unwrap()
     };
     let disk = Disk::new();
     let store = open(disk.clone());
+    // The database loses everything that is written from here on.
+    let crashed = disk.crash(0);
     let (log, mut machine) = store.group(5).unwrap();
     apply(&mut machine, (1..=9).map(|index| entry(5, index)).collect())
         .await
         .unwrap();
     build(&mut machine).await;
     let before = store.state(5).unwrap();
-    // The power fails before anything but the snapshot file is synced.
-    let crashed = (0..).map(|seed| disk.crash(seed)).find(|disk| {
-        let (_folder, store) = store_on(disk.clone());
-        store.state(5).unwrap().applied.is_none()
-    });
     store.close().await.unwrap();
     drop((store, log, machine));
 
-    let store = open(crashed.unwrap());
+    let store = open(crashed);
     assert_eq!(store.state(5).unwrap().applied, None);
     let (mut log, mut machine) = store.group(5).unwrap();
     let state = StorageHelper::new(&mut log, &mut machine)
@@ -309,60 +302,4 @@ async fn state_lost_in_a_crash_is_restored_from_the_snapshot() {
     state.unwrap();
     assert_eq!(store.state(5).unwrap(), before);
     store.close().await.unwrap();
-}
-
-/// A former leader has entries that no other node has, and the new leader's snapshot replaces them.
-/// openraft installs the snapshot as soon as they are truncated, and cannot start from a disk that
-/// has both.
-#[tokio::test]
-async fn a_snapshot_never_coexists_with_the_entries_that_it_replaces() {
-    let (_one, leader) = store_on(Disk::new());
-    let (_, mut machine) = leader.group(5).unwrap();
-    let newer = (3..=5).map(|index| Entry {
-        log_id: openraft_log_id::<TypeConfig>(2, 2, index),
-        ..entry(5, index)
-    });
-    let entries = (1..=2).map(|index| entry(5, index)).chain(newer);
-    apply(&mut machine, entries.collect()).await.unwrap();
-    let (meta, file) = build(&mut machine).await;
-
-    let parent = tempfile::tempdir().unwrap();
-    let open = |disk: Disk| {
-        let folder = open_folder(&parent.path().join("data"), Layout::LogsInDatabase);
-        Store::open_on(folder, disk, StoreOptions::default()).unwrap()
-    };
-    let disk = Disk::new();
-    let store = open(disk.clone());
-    let (mut log, mut former) = store.group(5).unwrap();
-    let entries: Vec<_> = (1..=9).map(|index| entry(5, index)).collect();
-    append_durably(&mut log, entries.clone()).await;
-    apply(&mut former, entries[..2].to_vec()).await.unwrap();
-    disk.hold_syncs();
-    let mut cut = Box::pin(log.truncate_after(Some(log_id(2))));
-    assert!(poll!(&mut cut).is_pending());
-    disk.sync_is_held().await;
-    assert!(
-        poll!(&mut cut).is_pending(),
-        "the entries are still on disk"
-    );
-    disk.release_syncs();
-    cut.await.unwrap();
-    // The snapshot file already exists while the state that it contains is being synced.
-    disk.hold_syncs();
-    let installing = tokio::spawn(async move { former.install_snapshot(&meta, file).await });
-    disk.sync_is_held().await;
-    let crashed: Vec<_> = (0..8).map(|seed| disk.crash(seed)).collect();
-    disk.release_syncs();
-    installing.await.unwrap().unwrap();
-    store.close().await.unwrap();
-    drop((store, log));
-
-    for disk in crashed {
-        let store = open(disk);
-        let (mut log, mut machine) = store.group(5).unwrap();
-        let mut storage = StorageHelper::new(&mut log, &mut machine).with_id(1);
-        storage.get_initial_state().await.unwrap();
-        assert_eq!(store.state(5).unwrap(), leader.state(5).unwrap());
-        store.close().await.unwrap();
-    }
 }

@@ -246,9 +246,8 @@ impl RaftManager {
         Box::pin(async move { self.monitor().concerns_of(node, deadline).await })
     }
 
-    /// Asks `node`, which may be this node, for its readiness, problems, disk and credentials. A
-    /// node of an earlier version reports only its [problems](Self::health_of). Returns `None` if
-    /// the node does not respond by `deadline`.
+    /// Asks `node`, which may be this node, for its readiness, problems, disk and credentials.
+    /// Returns `None` if the node does not respond by `deadline`.
     ///
     /// # Cancel safety
     ///

@@ -496,8 +496,7 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::UpgradeNeeded`] if the cluster does not use zones yet and some node
-    /// may be too old for them, and [`ClusterError::Refused`] if `node` is not in the cluster. Use
+    /// Returns [`ClusterError::Refused`] if `node` is not in the cluster. Use
     /// [`ClusterError::is_retryable`] to decide whether to retry after any other error.
     ///
     /// # Cancel safety

@@ -11,9 +11,6 @@ use super::RaftManager;
 use crate::lock::lock;
 use crate::requests::control::{self, method};
 
-/// The first protocol version with [`method::DIAGNOSTICS`].
-const DIAGNOSTICS_SINCE: u16 = 9;
-
 /// Produces the files that describe a node in a bug report.
 pub trait Diagnostics: Send + Sync {
     /// Returns the contents of the file `name`, or `None` if this node has no such file.
@@ -43,8 +40,6 @@ impl RaftManager {
             let transport = self.transport();
             if node == transport.node_id().get() {
                 Ok(self.diagnostic_file(name))
-            } else if control::is_before(transport, node, DIAGNOSTICS_SINCE) {
-                Ok(None)
             } else {
                 control::ask(transport, node, method::DIAGNOSTICS, &name, deadline).await
             }

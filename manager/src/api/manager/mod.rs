@@ -14,7 +14,6 @@ pub(crate) mod diagnostics;
 mod factory;
 pub(crate) mod inspector;
 mod operations;
-pub(crate) mod renamed;
 mod repair;
 mod replicas;
 mod replication;

@@ -26,7 +26,7 @@ impl RaftManager {
     /// | --- | --- | --- |
     /// | Add | Until the node has joined | The node is removed, so its ID cannot be used again. |
     /// | Remove | Until the node has lost all of its votes | The node keeps its roles. |
-    /// | Replace | Until the old node has lost all of its votes, or since protocol 8 until the new node has joined, if that is later | The old node keeps its roles. The new node is removed, unless it has joined. |
+    /// | Replace | Until the old node has lost all of its votes, or until the new node has joined, if that is later | The old node keeps its roles. The new node is removed, unless it has joined. |
     /// | Rebuild | Always | The node gets its role back. A replica that is already deleted is copied from whichever node leads. |
     /// | Drain | Always | The node may lead again. |
     /// | Repair | Never | The call is refused. |

@@ -19,14 +19,10 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns [`ClusterError::NotRepaired`] if one of the `lost` nodes still reaches a survivor, if
-    /// every affected group may depend on another node that is down, if `backup` is not an intact
-    /// backup of this cluster, or if the cluster has not [switched](Self::active_protocol) to protocol
-    /// version 7. Returns [`ClusterError::ReadingBackup`] if `backup` is not verified by `deadline`.
+    /// every affected group may depend on another node that is down, or if `backup` is not an intact
+    /// backup of this cluster. Returns [`ClusterError::ReadingBackup`] if `backup` is not verified by `deadline`.
     /// Returns [`ClusterError::Meta`] if the `meta` group has no majority, which needs a
     /// [recovery](crate::recovery).
-    ///
-    /// A node that has just failed counts as reaching the survivors until its links time out. In that
-    /// case, try again after a few seconds.
     ///
     /// # Cancel safety
     ///

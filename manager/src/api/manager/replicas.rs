@@ -35,14 +35,14 @@ impl RaftManager {
         applied.max(*self.switches().release.borrow())
     }
 
-    /// Returns the protocol version that the cluster has switched to, or `None` if it may still have
-    /// nodes that use a version below 7. Every member uses this version or a later one, so data in
+    /// Returns the protocol version that the cluster has switched to, or `None` if this node does
+    /// not know of a switch yet. Every member uses this version or a later one, so data in
     /// its formats is safe to replicate. The value is stored and never falls.
     ///
-    /// The cluster switches together with a [release](Self::active_release), to the highest version
-    /// that all nodes use. With
+    /// Every cluster switches to version 9 by itself. It switches further together with a
+    /// [release](Self::active_release), to the highest version that all nodes use. With
     /// [`activates_releases`](crate::RaftManagerConfig::activates_releases), it also switches as
-    /// soon as all nodes use a new version, unless the release number is 0 or the switch is
+    /// soon as all nodes use a new version, unless the switch is
     /// [held back](Self::hold_release).
     pub fn active_protocol(&self) -> Option<u16> {
         let applied = self.directory().state().and_then(|state| state.protocol);
@@ -60,9 +60,8 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::NotUpgraded`] if the cluster has never switched or held a release,
-    /// and a node is down or uses a protocol version below 6. Use [`ClusterError::is_retryable`] to
-    /// decide whether to retry after any other error.
+    /// Returns an error if the `meta` group has no majority. Use [`ClusterError::is_retryable`] to
+    /// decide whether to retry.
     ///
     /// # Cancel safety
     ///
@@ -77,8 +76,8 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::NotUpgraded`] if a node is down, runs an older release, or uses a
-    /// protocol version below 6. It also does so if a replica is still starting, or has failed
+    /// Returns [`ClusterError::NotUpgraded`] if a node is down or runs an older release.
+    /// It also does so if a replica is still starting, or has failed
     /// although it worked in the active release. Use [`ClusterError::is_retryable`] to decide
     /// whether to retry after any other error.
     ///
@@ -95,8 +94,7 @@ impl RaftManager {
         command: ReleaseCommand,
         deadline: Instant,
     ) -> Result<u64, ClusterError> {
-        let is_switch = command != ReleaseCommand::Hold;
-        releases::record(&self.runtime()?.cluster, command, is_switch, deadline).await?;
+        releases::record(&self.runtime()?.cluster, command, deadline).await?;
         Ok(self.active_release())
     }
 
@@ -113,9 +111,8 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Each group has its own result. That is an error if the group does not exist, has no leader
-    /// for [`step_timeout`](crate::RaftManagerConfig::step_timeout), or has a leader that uses a
-    /// protocol version below 6.
+    /// Each group has its own result. That is an error if the group does not exist, or has no leader
+    /// for [`step_timeout`](crate::RaftManagerConfig::step_timeout).
     ///
     /// # Cancel safety
     ///
@@ -159,7 +156,7 @@ impl RaftManager {
                 let Ok(comparison) = result else {
                     return is_selected_by_name;
                 };
-                // Versions up to 0.1.5 provide no digest of this group.
+                // An application with its own `meta` group may provide no digest of it.
                 comparison.omit_members_without_digests();
                 is_selected_by_name || !comparison.is_match()
             });

@@ -11,7 +11,7 @@ use crate::data::replication::{Rebalancing, ReplicationCommand};
 impl RaftManager {
     /// Returns the progress of the snapshots that this node and its peers have been saving, sending,
     /// receiving or loading for at least a second, each with the ID of its node. The values can be
-    /// about two seconds old, and cover only the nodes that use protocol version 7.
+    /// about two seconds old.
     pub fn copies(&self) -> Vec<(u64, CopyProgress)> {
         self.local().peers.table().copies().collect()
     }
@@ -26,9 +26,8 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns [`ClusterError::Refused`] if `replicas` is 0, or if `family` is invalid or names the
-    /// `meta` group. Returns [`ClusterError::NotUpgraded`] if the cluster has no [active
-    /// release](Self::active_release) yet, and a node is down or uses a protocol version below 6.
-    /// Use [`ClusterError::is_retryable`] to decide whether to retry after any other error.
+    /// `meta` group. Use [`ClusterError::is_retryable`] to decide whether to retry after any other
+    /// error.
     ///
     /// # Cancel safety
     ///

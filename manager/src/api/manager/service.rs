@@ -1,7 +1,6 @@
 //! Serves control requests from other nodes. The service holds only weak references, so leaving the
 //! service registered does not keep the manager or the cluster alive.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -19,9 +18,8 @@ use crate::cluster::inspection::broadcast::{self, Act};
 use crate::cluster::inspection::exports::Exports;
 use crate::cluster::join::admission;
 use crate::cluster::operations::repair::RepairService;
+use crate::cluster::settings::releases;
 use crate::cluster::{ClusterRuntime, evidence, whereabouts};
-use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
-use crate::observation::peers::DOUBTS_SINCE;
 use crate::requests::control::{Close, method};
 use crate::requests::forward;
 
@@ -62,7 +60,7 @@ impl Service for ControlService {
             let deadline = context.deadline;
             let from = context.from.node().get();
             if matches!(context.method, method::IDENTITY | method::SEAT) {
-                admission::check_version(cluster, from, context.version).map_err(not_now)?;
+                releases::check_joiner(cluster, from).map_err(not_now)?;
             }
 
             match context.method {
@@ -107,9 +105,6 @@ impl Service for ControlService {
                 method::CONDITION => {
                     let condition = cluster.peers().own_condition().for_version(context.version);
                     let report = manager.monitor().peer_report();
-                    if context.version < DOUBTS_SINCE {
-                        return encoded(&(report, condition));
-                    }
                     encoded(&(report, &condition, &condition.doubts))
                 }
                 method::WHEREABOUTS => encoded(&whereabouts(cluster.transport(), decoded(&body)?)),
@@ -118,8 +113,7 @@ impl Service for ControlService {
                     encoded(&manager.diagnostic_file(&name))
                 }
                 method::EVIDENCE => encoded(&evidence::describe(cluster)),
-                method::VITALS => vitals(&manager, context.version, deadline).await,
-                method::HEALTH => encoded(&manager.monitor().peer_report()),
+                method::VITALS => vitals(&manager, deadline).await,
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
                     format!("the control service has no method {other}"),
@@ -130,10 +124,10 @@ impl Service for ControlService {
     }
 }
 
-async fn vitals(manager: &RaftManager, version: u16, deadline: Instant) -> Result<Bytes, Refusal> {
+async fn vitals(manager: &RaftManager, deadline: Instant) -> Result<Bytes, Refusal> {
     let mut vitals = manager.monitor().vitals();
     vitals.data_bytes = manager.data_bytes(deadline).await;
-    encoded(&vitals.for_version(version))
+    encoded(&vitals)
 }
 
 /// Serves one of the three requests of a repair.
@@ -142,16 +136,11 @@ async fn serve_repair(
     context: &CallContext,
     body: &[u8],
 ) -> Result<Bytes, Refusal> {
-    let has_old_messages = context.version < FINAL_REPAIRS_SINCE;
     match context.method {
         method::INSPECT => {
             let inspected = repairs.inspect(&decoded(body)?, context.deadline).await;
             let inspection = inspected.map_err(not_now)?;
-            if has_old_messages {
-                encoded(&inspection)
-            } else {
-                encoded(&(&inspection, inspection.outvoted()))
-            }
+            encoded(&(&inspection, inspection.outvoted()))
         }
         method::BACKUP_CONTENTS => {
             let contents = repairs
@@ -160,11 +149,7 @@ async fn serve_repair(
             encoded(&contents.map_err(not_now)?)
         }
         _ => {
-            let (request, newest) = if has_old_messages {
-                (decoded(body)?, BTreeMap::new())
-            } else {
-                decoded(body)?
-            };
+            let (request, newest) = decoded(body)?;
             let taken = repairs.take_over(request, newest).await;
             encoded(&taken.map_err(not_now)?)
         }

@@ -89,15 +89,6 @@ impl Controller {
     fn due_groups(&self, state: &MetaState) -> Vec<GroupName> {
         let mut due = Vec::new();
         for (name, record) in &state.groups {
-            // If the cluster does not record operations, audit only the groups whose voters the
-            // planner chooses. In other groups, a difference may be an intermediate step of a call
-            // on another node.
-            let is_placed =
-                state.replication_factor(name).is_some() || state.spread_settings(name).is_some();
-            let is_audited = is_placed || state.records_operations();
-            if !is_audited {
-                continue;
-            }
             let is_changing =
                 state.replica_move(name).is_some() || state.operations.rebuild_in(name).is_some();
             if is_changing || self.cluster.progress.is_unused(state, name) {

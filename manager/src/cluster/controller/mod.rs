@@ -15,13 +15,12 @@ mod voters;
 
 use std::sync::Arc;
 
-use futures_util::future::join5;
 use tokio::time::sleep;
 
 use self::gauges::StateGauges;
 use super::operations::planner::Planner;
 use super::replicas::Replicas;
-use super::settings::factors;
+use super::settings::{factors, oldest_protocol};
 use super::{Cluster, Membership, MetaGroup};
 
 /// Moves replicas and leaders between the nodes, and finishes operations.
@@ -57,13 +56,16 @@ impl Controller {
         };
         while !cluster.stop.is_cancelled() {
             wait_until_leading_is(true).await;
-            let work = join5(
-                factors::declare_until_recorded(cluster),
-                self.finish_operations(),
-                self.change_voters(),
-                self.even_out_leaders(),
-                self.audit_periodically(),
-            );
+            let work = async {
+                tokio::join!(
+                    oldest_protocol::switch_when_needed(cluster),
+                    factors::declare_until_recorded(cluster),
+                    self.finish_operations(),
+                    self.change_voters(),
+                    self.even_out_leaders(),
+                    self.audit_periodically(),
+                )
+            };
             tokio::select! {
                 () = wait_until_leading_is(false) => {}
                 _ = Box::pin(work) => {}

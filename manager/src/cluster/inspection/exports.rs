@@ -48,16 +48,16 @@ pub(crate) enum Request {
         group: GroupName,
         id: u64,
     },
-    /// Reads the next bytes of an open snapshot. The snapshot is closed after its last byte.
-    Read { token: u64 },
+    /// No longer sent. It only keeps the numbers of the later variants.
+    Reserved,
     /// Like `Open`, but the snapshot holds whatever the node has applied, which may be outdated.
-    /// Since protocol version 6.
     OpenLocal {
         token: u64,
         group: GroupName,
         id: u64,
     },
-    /// Like `Read`, but may repeat the latest read. Since protocol version 7.
+    /// Reads the next bytes of an open snapshot, or repeats the latest read. The snapshot is closed
+    /// after its last byte.
     ReadAt { token: u64, offset: u64 },
 }
 
@@ -222,9 +222,6 @@ async fn read(
 ) -> Result<Bytes, ExportError> {
     let began = Instant::now();
     let deadline = Instant::now() + EXPORT_IDLE;
-    if control::is_outdated(handle, node) {
-        return ask(handle, node, Request::Read { token }, deadline).await;
-    }
     loop {
         match ask(handle, node, Request::ReadAt { token, offset }, deadline).await {
             Err(ExportError::Call(_)) if began.elapsed() < patience.min(EXPORT_IDLE) => {}
@@ -310,8 +307,8 @@ impl Exports {
                 let snapshot = running(local, &group, id)?.local_snapshot(deadline).await?;
                 self.keep(local.transport.runtime(), (from, token), snapshot)
             }
-            Request::Read { token } => self.read((from, token), None).await,
-            Request::ReadAt { token, offset } => self.read((from, token), Some(offset)).await,
+            Request::Reserved => Err(ExportError::Closed),
+            Request::ReadAt { token, offset } => self.read((from, token), offset).await,
         }
     }
 
@@ -385,21 +382,19 @@ impl Exports {
     }
 
     /// Returns the next bytes of a snapshot, or repeats the latest read if that began at `offset`.
-    async fn read(&self, key: Key, offset: Option<u64>) -> Result<Bytes, ExportError> {
+    async fn read(&self, key: Key, offset: u64) -> Result<Bytes, ExportError> {
         let Some(export) = lock(&self.open).get(&key).map(Arc::clone) else {
             return Err(ExportError::Closed);
         };
         export.used.store(true, Ordering::Relaxed);
 
         let cursor = &mut *export.cursor.lock().await;
-        if let Some(offset) = offset {
-            let latest_offset = cursor.position - cursor.latest.len() as u64;
-            if offset == latest_offset && !cursor.latest.is_empty() {
-                return Ok(cursor.latest.clone());
-            }
-            if offset != cursor.position {
-                return Err(ExportError::WrongOffset);
-            }
+        let latest_offset = cursor.position - cursor.latest.len() as u64;
+        if offset == latest_offset && !cursor.latest.is_empty() {
+            return Ok(cursor.latest.clone());
+        }
+        if offset != cursor.position {
+            return Err(ExportError::WrongOffset);
         }
 
         let rest = cursor.rest.as_mut().ok_or(ExportError::WrongOffset)?;
@@ -445,24 +440,21 @@ mod tests {
                 .contains("try again later")
         );
         assert!(
-            exports.read((3, 0), None).await.is_err(),
+            exports.read((3, 0), 0).await.is_err(),
             "another node's token"
         );
         // A snapshot that is read slowly outlives the idle ones.
         for byte in 1..=3 {
             let offset = u64::from(byte) - 1;
-            assert!(exports.read((2, 0), Some(offset + 1)).await.is_err());
+            assert!(exports.read((2, 0), offset + 1).await.is_err());
             // The first response may have been lost.
             for _ in 0..2 {
-                assert_eq!(
-                    exports.read((2, 0), Some(offset)).await.unwrap(),
-                    [byte][..]
-                );
+                assert_eq!(exports.read((2, 0), offset).await.unwrap(), [byte][..]);
             }
             sleep(EXPORT_IDLE - Duration::from_secs(1)).await;
         }
-        assert!(exports.read((2, 0), None).await.is_err());
-        assert!(exports.read((2, 1), None).await.is_err());
+        assert!(exports.read((2, 0), 3).await.is_err());
+        assert!(exports.read((2, 1), 0).await.is_err());
         keep(100).unwrap();
     }
 }

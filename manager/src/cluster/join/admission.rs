@@ -4,27 +4,8 @@ use tokio::time::Instant;
 
 use crate::RequestError;
 use crate::cluster::Cluster;
-use crate::cluster::settings::releases;
-use crate::data::error::ClusterError;
-use crate::data::meta::zones::ZONES_SINCE;
 use crate::data::meta::{MetaCommand, MetaReply};
 use crate::requests::control::{Identity, Seated};
-
-/// Checks that a node that speaks the protocol version `version` can read the meta group's log, and
-/// does not run an older release than the active one.
-pub(crate) fn check_version(
-    cluster: &Cluster,
-    node: u64,
-    version: u16,
-) -> Result<(), ClusterError> {
-    if version < ZONES_SINCE && cluster.meta.state().zones.is_some() {
-        return Err(ClusterError::UpgradeNeeded {
-            node,
-            version: Some(version),
-        });
-    }
-    releases::check_joiner(cluster, node)
-}
 
 /// Builds the response to an identity request from the node `from`.
 pub(crate) async fn identify(cluster: &Cluster, from: u64, deadline: Instant) -> Identity {

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::cluster::operations::change::ChangeOptions;
 use crate::cluster::operations::membership::Membership;
+use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::cluster::settings::{factors, releases};
 use crate::cluster::{Cluster, MetaGroup};
 use crate::data::meta::{MetaState, NodeStanding};
@@ -95,6 +96,12 @@ impl Formation {
         // Offer the release before the bootstrap, so that the first command of every group is
         // applied under the members' release.
         if !releases::offer(cluster).await {
+            return false;
+        }
+        if switched_state(cluster, cluster.ask_deadline())
+            .await
+            .is_err()
+        {
             return false;
         }
         // Ignore a failure. The replication factors are then recorded later, and the meta group

@@ -19,10 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::roster::RosterSync;
 use crate::cluster::Cluster;
 use crate::data::meta::NodeRecord;
-use crate::requests::control::{is_before, method};
-
-/// The first protocol version in which a node tells where its peers are.
-const WHEREABOUTS_SINCE: u16 = 9;
+use crate::requests::control::method;
 
 /// The pause between two attempts to find the members to which there is no link.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -87,9 +84,7 @@ async fn search_for(cluster: &Cluster, peer: Peer) {
         .peers()
         .links_to(node)
         .into_iter()
-        .find(|&(witness, is_linked)| {
-            is_linked && !is_before(cluster.transport(), witness, WHEREABOUTS_SINCE)
-        });
+        .find(|&(_, is_linked)| is_linked);
     let Some((witness, _)) = witness else {
         return;
     };

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, ChangeOptions};
-use crate::cluster::{Cluster, Membership, operations};
+use crate::cluster::{Cluster, Membership};
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaRefusal, MetaState};
 use crate::data::operations::Intent;
@@ -16,7 +16,7 @@ use crate::plan::stops::Stops;
 use crate::requests::control::halfway_to;
 
 /// Checks that `node` is in the cluster and, unless `is_forced`, that the groups can do without it.
-/// Then records the drain, if the cluster records operations.
+/// Then records the drain.
 pub(crate) fn record(
     membership: &Membership,
     node: u64,
@@ -49,12 +49,9 @@ pub(crate) fn record(
         let mut change = membership.change(node, &options);
         let intent = Intent::Drain { node, boot };
         if !is_forced {
-            change.begin_if(&intent, check).await?;
-            return check_again(&change, &state, &intent).await;
+            return change.begin_if(&intent, check).await.map(drop);
         }
-        if state.records_operations()
-            && let Err(error) = change.begin(&intent).await
-        {
+        if let Err(error) = change.begin(&intent).await {
             tracing::warn!(
                 target: "quicraft::cluster", node = cluster.me(), peer = node, %error,
                 "cannot record a drain, so the node may be given leaders again"
@@ -62,30 +59,6 @@ pub(crate) fn record(
         }
         Ok(())
     })
-}
-
-/// Repeats a drain's check if another operation began between the state `before` and the drain, and
-/// cancels the drain if the check now fails. Since protocol version 8, the meta group does not
-/// record such a drain in the first place.
-async fn check_again(
-    change: &Change<'_>,
-    before: &MetaState,
-    intent: &Intent,
-) -> Result<(), ClusterError> {
-    let Some(id) = change.operation else {
-        return Ok(());
-    };
-    let expected_id = before.operations.last_id + 1;
-    let is_overtaken = id > expected_id && !before.checks_operations();
-    if !is_overtaken {
-        return Ok(());
-    }
-
-    let checked = check(change, &change.cluster.meta.state(), intent).await;
-    if checked.is_err() {
-        operations::cancel(change.cluster, id, change.options.deadline).await?;
-    }
-    checked
 }
 
 /// Checks that no group would lose its majority if `intent` began, and the drained nodes stopped.

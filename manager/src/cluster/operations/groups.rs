@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::cluster::evidence::{check_creation, check_deletion};
 use crate::cluster::settings::factors;
+use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::cluster::spec::check_group_id;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaState, NewGroup};
@@ -91,7 +92,7 @@ pub(crate) fn create_family<'a>(
         // The command has no effect if a node is added between reading the state and recording the
         // groups, so repeat both until the groups exist.
         loop {
-            let state = cluster.current_state(deadline).await?;
+            let state = switched_state(cluster, deadline).await?;
             let missing: Vec<_> = names
                 .iter()
                 .filter(|name| !state.groups.contains_key(name))
@@ -119,7 +120,7 @@ async fn place_and_record(
         .map_err(|nodes| ClusterError::NoMajority { nodes })?;
 
     let create = OperationCommand::Create(groups.clone());
-    if state.records_operations() && record_if_fits(cluster, create, deadline).await? {
+    if record_if_fits(cluster, create, deadline).await? {
         return Ok(());
     }
     let mut commands: Vec<_> = groups.into_iter().map(MetaCommand::CreateGroup).collect();
@@ -170,7 +171,7 @@ pub(crate) fn delete<'a>(
     deadline: Instant,
 ) -> BoxFuture<'a, Result<usize, ClusterError>> {
     Box::pin(async move {
-        let state = cluster.current_state(deadline).await?;
+        let state = switched_state(cluster, deadline).await?;
         // Include the IDs: after a lost response, a command may be applied again once the name
         // belongs to another group.
         let groups: Vec<_> = state
@@ -182,7 +183,7 @@ pub(crate) fn delete<'a>(
         let count = groups.len();
 
         let retire = OperationCommand::Retire(groups.clone());
-        let is_recorded = if state.records_operations() && count > 1 {
+        let is_recorded = if count > 1 {
             record_if_fits(cluster, retire, deadline).await?
         } else {
             false

@@ -88,7 +88,7 @@ impl Membership {
                 Intent::Create { .. } | Intent::Retire { .. } => std::future::pending().await,
             }
         };
-        supervise(&self.cluster, Some(id), work).await
+        supervise(&self.cluster, id, work).await
     }
 
     /// Adds a node to the cluster, with the role `role` in `groups`.
@@ -107,8 +107,8 @@ impl Membership {
                 groups,
                 role,
             };
-            change.begin(&intent).await?;
-            supervise(&self.cluster, change.operation, change.add_to_groups()).await?;
+            let id = change.begin(&intent).await?;
+            supervise(&self.cluster, id, change.add_to_groups()).await?;
             Ok(change.into_report())
         })
     }
@@ -147,8 +147,7 @@ impl Membership {
             let mut change = self.change(node, options);
             let intent = Intent::Remove { node };
             change.check_removal().await?;
-            change.begin_if(&intent, drain::check).await?;
-            let id = change.operation;
+            let id = change.begin_if(&intent, drain::check).await?;
             let removal = self.carry_out_removal(&mut change, &intent);
             supervise(&self.cluster, id, removal).await?;
             Ok(change.into_report())
@@ -206,8 +205,7 @@ impl Membership {
             alone::check_member(&self.cluster, new.node)?;
             let mut change = self.change(new.node, options);
             let intent = Intent::Replace { old, new };
-            change.begin(&intent).await?;
-            let id = change.operation;
+            let id = change.begin(&intent).await?;
             let replacement = self.carry_out_replacement(change, old, &intent);
             supervise(&self.cluster, id, replacement).await
         })

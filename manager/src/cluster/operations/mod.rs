@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Cluster;
+use super::settings::oldest_protocol::switched_state;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaState};
 use crate::data::operations::{Intent, Operation, OperationCommand, OperationStatus, Outcome};
@@ -81,11 +82,8 @@ pub(crate) fn cancel(
     deadline: Instant,
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
-        let state = cluster.current_state(deadline).await?;
-        if let Some(operation) = state.operations.get(id) {
-            // Check here too, because before protocol version 8 the meta group would accept the
-            // cancellation of a repair.
-            state.check_cancellation(operation)?;
+        let state = switched_state(cluster, deadline).await?;
+        if state.operations.get(id).is_some() {
             let end = MetaCommand::Operation(OperationCommand::End {
                 id,
                 outcome: Outcome::Cancelled,

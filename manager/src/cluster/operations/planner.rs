@@ -17,7 +17,7 @@ use crate::lock::lock;
 use crate::observation::peers::Table;
 use crate::plan::rank::Rank;
 use crate::plan::voters::{Inputs, Planned, awaits_zone, is_held, plan};
-use crate::requests::control::{is_outdated, method};
+use crate::requests::control::method;
 
 /// How long the sizes of the groups are used before they are fetched again. They are fetched only
 /// if the plan would copy data, so a balanced cluster never asks for them.
@@ -149,7 +149,7 @@ impl Planner {
             .rows
             .keys()
             .copied()
-            .filter(|&node| table.is_up(node) && !is_outdated(cluster.transport(), node))
+            .filter(|&node| table.is_up(node))
             .collect();
         let asked = cluster.ask_all::<BTreeMap<u64, u64>>(nodes, method::SIZES, &(), deadline);
         let (own, responses) = join(timeout_at(deadline, self.replicas.sizes()), asked).await;

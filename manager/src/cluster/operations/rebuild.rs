@@ -66,8 +66,8 @@ pub(crate) async fn rebuild(
     }
     let mut change = membership.change(node, options);
     let intent = Box::pin(accept(cluster, group, node, source, options.deadline)).await?;
-    change.begin_if(&intent, drain::check).await?;
-    supervise(cluster, change.operation, carry_out(change, &intent)).await
+    let id = change.begin_if(&intent, drain::check).await?;
+    supervise(cluster, id, carry_out(change, &intent)).await
 }
 
 /// Accepts the replica of a group's only voter as correct, so that it no longer counts as outvoted.
@@ -188,8 +188,7 @@ async fn accept(
     let patience = deadline.min(cluster.ask_deadline());
     let source = loop {
         let mut table = cluster.monitor.refresh(members.clone(), deadline).await;
-        // Add the comparison's result to the table, because this node may have no replica, and
-        // older nodes report only that they are outvoted.
+        // Add the comparison's result to the table, because this node may have no replica.
         if let Some(compared) = &compared {
             table.add_comparison(client.id().get(), compared);
         }
@@ -244,9 +243,6 @@ fn role_after_rebuild(
     })?;
     match state.role_in(group, node) {
         Some(role) => Ok(role),
-        // If the cluster does not record operations, an interrupted rebuild may have left the node
-        // without a role. Repeating the call then adds the node back as a voter.
-        None if !state.records_operations() => Ok(GroupRole::Voter),
         None => Err(refused("the node has no replica of that group")),
     }
 }
@@ -360,7 +356,9 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
         return Ok(());
     };
     let cluster = change.cluster;
-    let id = change.operation;
+    let Some(id) = change.operation else {
+        return Ok(());
+    };
     let client = cluster
         .directory
         .placed(group)
@@ -374,20 +372,9 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
     };
 
     let mut changes = cluster.meta.changes();
-    let mut stage = Stage::Begun;
-    loop {
-        if id.is_some() {
-            let Some(recorded) = rebuild.change.stage() else {
-                return Ok(());
-            };
-            stage = recorded;
-        }
-
+    while let Some(stage) = rebuild.change.stage() {
         // The steps of an earlier stage must not undo what another node has done since.
         let has_moved_on = |state: &MetaState| {
-            let Some(id) = id else {
-                return false;
-            };
             match state.operations.get(id) {
                 Some(operation) => operation.stage != stage,
                 // The operation has ended.
@@ -404,8 +391,8 @@ pub(super) async fn carry_out(change: Change<'_>, intent: &Intent) -> Result<(),
             return Ok(());
         };
         rebuild.change.advance_from(intent, stage, next).await?;
-        stage = next;
     }
+    Ok(())
 }
 
 /// A rebuild that this node is carrying out.

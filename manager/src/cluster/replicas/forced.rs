@@ -157,6 +157,5 @@ fn finding<C: RaftTypeConfig>(
         Ok(Holding::Nothing | Holding::Contradicted) => Finding::NoVoter,
         Ok(Holding::Pending) | Err(Unanswered::Silent) => Finding::Silent,
         Err(Unanswered::Absent) => Finding::Absent,
-        Err(Unanswered::Outdated) => Finding::Outdated,
     }
 }

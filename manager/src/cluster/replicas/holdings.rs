@@ -15,10 +15,7 @@ use crate::lock::lock;
 use crate::node::directory::Phase;
 use crate::observation::peers::Trouble;
 use crate::plan::repair::ReplicaState;
-use crate::requests::control::{is_before, method};
-
-/// The first protocol version with [`method::HOLDING`].
-const HOLDINGS_SINCE: u16 = 9;
+use crate::requests::control::method;
 
 /// The state of a node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +36,6 @@ pub(in crate::cluster) enum Unanswered {
     Absent,
     /// The node is running or is still being dialled, but has not responded.
     Silent,
-    /// The node's protocol version lacks the request.
-    Outdated,
 }
 
 impl Replicas {
@@ -90,9 +85,7 @@ impl Cluster {
             .ask(node.get(), method::HOLDING, &(name, id), deadline)
             .await;
         let link = self.transport().peer(node).status().state;
-        let is_outdated = is_before(self.transport(), node.get(), HOLDINGS_SINCE);
         match (asked, link) {
-            (_, LinkState::Up) if is_outdated => Err(Unanswered::Outdated),
             (Ok(holding), _) => Ok(holding),
             _ if self.refusal_of(node.get()) == Some(LinkRefusal::ThisNodeIsStale) => {
                 Err(Unanswered::Silent)

@@ -4,9 +4,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
-use crate::cluster::settings::releases;
+use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::data::error::ClusterError;
-use crate::data::meta::{MetaCommand, MetaState, ReleaseCommand};
+use crate::data::meta::{MetaCommand, MetaState};
 use crate::data::replication::ReplicationCommand;
 
 /// Protocol rule M11: records `command`, and waits until this node has applied it.
@@ -17,15 +17,8 @@ pub(crate) fn record(
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
         let command = MetaCommand::Replication(command);
-        let state = cluster.current_state(deadline).await?;
+        let state = switched_state(cluster, deadline).await?;
         state.check(&command)?;
-        if state.release.is_none() {
-            // This checks that all nodes use protocol version 6, and keeps older nodes out
-            // afterwards.
-            let offer = ReleaseCommand::Offer(0);
-            let may_switch_protocol = false;
-            releases::record(cluster, offer, may_switch_protocol, deadline).await?;
-        }
         cluster.record_and_apply(command, deadline).await
     })
 }

@@ -2,5 +2,6 @@
 //! and its zones.
 
 pub(crate) mod factors;
+pub(super) mod oldest_protocol;
 pub(crate) mod releases;
 pub(super) mod zones;

@@ -6,8 +6,8 @@
 //! The protocol version is always switched first, so a node that knows of a release also knows of
 //! the version that came with it.
 //!
-//! A node with an older protocol version would apply the meta group's log by older rules. Versions up
-//! to 0.1.5 do not notice that themselves, so the other nodes refuse them during the handshake.
+//! A node with an older protocol version would apply the meta group's log by older rules. It stops
+//! when it learns of the switch, and the other nodes refuse it during the handshake.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -26,9 +26,7 @@ use crate::cluster::records::files::{PROTOCOL, RELEASE, keep};
 use crate::cluster::replicas::Replicas;
 use crate::cluster::replicas::removal::fail_requests;
 use crate::data::error::ClusterError;
-use crate::data::meta::{
-    MetaCommand, MetaState, NodeStanding, PROTOCOL_SWITCHES_SINCE, RELEASES_SINCE, ReleaseCommand,
-};
+use crate::data::meta::{MetaCommand, MetaState, NodeStanding, ReleaseCommand};
 use crate::node::directory::Phase;
 use crate::requests::control::{Identity, method};
 use crate::requests::forward::link_problem;
@@ -113,7 +111,7 @@ fn connected(cluster: &Cluster, node: u64) -> Option<Versions> {
 
 /// Protocol rule M9: checks that `node` is new enough to join the cluster, as far as this node can
 /// tell.
-pub(in crate::cluster) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
+pub(crate) fn check_joiner(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
     let state = cluster.meta.state();
     let (Some(switched), Some(theirs)) = (state.release, connected(cluster, node)) else {
         return Ok(());
@@ -142,9 +140,7 @@ fn check_handshakes(cluster: &Cluster, node: u64, since: Instant) -> Result<(), 
     let Some(refusal) = cluster.transport().peer(id).status().last_refusal else {
         return Ok(());
     };
-    let is_too_old = !refusal.by_peer
-        && refusal.code == Some(CloseCode::VersionMismatch)
-        && cluster.meta.state().protocol.is_some();
+    let is_too_old = !refusal.by_peer && refusal.code == Some(CloseCode::VersionMismatch);
     if is_too_old && refusal.at >= since && connected(cluster, node).is_none() {
         return Err(ClusterError::NotUpgraded {
             node,
@@ -155,7 +151,7 @@ fn check_handshakes(cluster: &Cluster, node: u64, since: Instant) -> Result<(), 
 }
 
 fn check_protocol(state: &MetaState, node: u64, version: u16) -> Result<(), ClusterError> {
-    check_version(node, version, state.protocol.unwrap_or(RELEASES_SINCE))
+    check_version(node, version, state.protocol.unwrap_or(0))
 }
 
 fn check_version(node: u64, version: u16, needed: u16) -> Result<(), ClusterError> {
@@ -232,15 +228,14 @@ async fn check_all(
 
 /// Returns whether `state` lacks a switch to the protocol version `version`.
 fn lacks_protocol(state: &MetaState, version: u16) -> bool {
-    version >= PROTOCOL_SWITCHES_SINCE && state.protocol < Some(version)
+    state.protocol < Some(version)
 }
 
-/// Protocol rule M13: records `command`, and waits until this node has applied it. If
-/// `may_switch_protocol` is set, first switches to the highest protocol version that all nodes use.
+/// Protocol rule M13: records `command`, and waits until this node has applied it. Unless it is a
+/// hold, first switches to the highest protocol version that all nodes use.
 pub(crate) fn record(
     cluster: &Cluster,
     command: ReleaseCommand,
-    may_switch_protocol: bool,
     deadline: Instant,
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
@@ -265,7 +260,7 @@ pub(crate) fn record(
             .release
             .is_none_or(|recorded| recorded.active < release);
         let should_switch_to =
-            |version: u16| may_switch_protocol && lacks_protocol(&state, version);
+            |version: u16| command != ReleaseCommand::Hold && lacks_protocol(&state, version);
         if is_new_release || should_switch_to(PROTOCOL_VERSION) {
             let until = Instant::now() + patience;
             let checked = async {
@@ -300,13 +295,12 @@ pub(crate) fn record(
 }
 
 /// Returns whether this node should try to switch the cluster to its own release and protocol
-/// version. An application without a release number has no way to plan a switch, so this
-/// returns `false` for it. A rollback then stays possible until an operator makes the switch.
+/// version.
 fn is_pending(cluster: &Cluster) -> bool {
     let state = cluster.meta.state();
     let own = cluster.transport().release();
     let is_behind = active_in(&state) < own || lacks_protocol(&state, PROTOCOL_VERSION);
-    cluster.config().activates_releases && own > 0 && is_behind
+    cluster.config().activates_releases && is_behind
 }
 
 /// Switches to this node's release if it works on all nodes, unless the switch is held back. Returns
@@ -328,8 +322,7 @@ pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
 
     let offer = ReleaseCommand::Offer(cluster.transport().release());
     let deadline = Instant::now() + cluster.config().step_timeout;
-    let may_switch_protocol = true;
-    let Err(error) = record(cluster, offer, may_switch_protocol, deadline).await else {
+    let Err(error) = record(cluster, offer, deadline).await else {
         return true;
     };
     tracing::debug!(

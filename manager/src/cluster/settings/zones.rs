@@ -1,19 +1,14 @@
-//! Records zones and zone policies in the meta group, once every node can read them.
-//!
-//! The first zone command is proposed only when every node speaks a protocol version that has
-//! zones. From then on, a node with an earlier version cannot register with the cluster.
+//! Records zones and zone policies in the meta group.
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::cluster::records::files::{ZONE, keep};
 use crate::data::error::ClusterError;
-use crate::data::meta::zones::ZONES_SINCE;
-use crate::data::meta::{MetaCommand, MetaState};
+use crate::data::meta::MetaCommand;
 use crate::data::zones::ZoneCommand;
 
 /// Records a zone command in the meta group, and waits until this node has applied it.
@@ -28,33 +23,9 @@ pub(crate) fn record_zones(
         // Check the command before proposing it, because a refused command would stay in the log
         // without marking the cluster as using zones.
         state.check(&command)?;
-        if state.zones.is_none() {
-            check_upgraded(cluster, &state)?;
-        }
         cluster.record(command, deadline).await?;
         cluster.current_state(deadline).await.map(drop)
     })
-}
-
-/// Checks that every node can read zones. A node that has neither registered nor connected is
-/// checked when it registers.
-fn check_upgraded(cluster: &Cluster, state: &MetaState) -> Result<(), ClusterError> {
-    for entry in state.admitted() {
-        let node = entry.record.node;
-        if node == cluster.me() {
-            continue;
-        }
-        let id = NodeId::new(node).ok();
-        let version = id.and_then(|id| cluster.transport().peer(id).version());
-        let may_be_too_old = match version {
-            Some(version) => version < ZONES_SINCE,
-            None => entry.seated,
-        };
-        if may_be_too_old {
-            return Err(ClusterError::UpgradeNeeded { node, version });
-        }
-    }
-    Ok(())
 }
 
 /// Records this node's configured zone in the cluster, unless an earlier incarnation has
@@ -90,7 +61,7 @@ pub(in crate::cluster) async fn announce_zone(cluster: Arc<Cluster>) {
                 node, %zone, %error, "this node's zone is not recorded yet"
             );
         }
-        // A rolling upgrade may take hours, so do not retry quickly.
+        // The cluster may lack a majority for hours, so do not retry quickly.
         sleep(cluster.config().ask_timeout).await;
     }
 

@@ -9,9 +9,8 @@ use futures_util::stream::{self, BoxStream};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
-use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::openraft_010::{
-    LargeValue, SnapshotIo, ValueEncoder, ValueForm, decode_own, decode_value,
+    LargeValue, SnapshotIo, ValueForm, decode_own, decode_value,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -285,7 +284,7 @@ fn decode_tagged_own<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 /// Encodes a value with its field names.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Bytes> {
     let mut bytes = BytesMut::new();
-    let encoder = ValueEncoder::new(ValueForm::Named, PROTOCOL_VERSION);
+    let encoder = ValueForm::Named.encoder();
     encoder
         .encode(value, PAYLOAD_BYTES_MAX, &mut bytes)
         .map_err(io::Error::other)?;

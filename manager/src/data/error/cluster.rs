@@ -8,7 +8,6 @@ use quicraft_transport::AlreadyRegistered;
 
 use super::text::HandshakeFailure;
 use crate::data::meta::operations::Outcome;
-use crate::data::meta::zones::ZONES_SINCE;
 use crate::data::meta::{InvalidNode, NodeStanding};
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
 
@@ -74,21 +73,6 @@ pub enum ClusterError {
         node: u64,
         /// The cluster ID.
         uid: u128,
-    },
-    /// This node has restarted with stored data, but its transport has no
-    /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
-    #[deprecated(
-        since = "0.1.3",
-        note = "never returned: such a node starts, and logs a warning"
-    )]
-    #[doc(hidden)]
-    #[error(
-        "node {node} has stored data, but its transport has no data directory; pass \
-         Incarnation::persisted(directory) to the transport's builder"
-    )]
-    NotPersisted {
-        /// This node's ID.
-        node: u64,
     },
     /// This node was removed, or is being removed.
     #[error("node {node} is {standing}; IDs are not reused, so it needs a new ID to rejoin")]
@@ -204,14 +188,6 @@ pub enum ClusterError {
     /// Another service in this process is registered under the manager's reserved group ID.
     #[error("the manager's control service is already registered on this transport")]
     Registered(#[from] AlreadyRegistered),
-    /// A node runs, or may run, a release that cannot read zones. Nothing was changed.
-    #[error("node {node} {}", too_old(*version))]
-    UpgradeNeeded {
-        /// The node's ID.
-        node: u64,
-        /// The node's protocol version, or `None` if the node has not connected to this process.
-        version: Option<u16>,
-    },
     /// A node runs an older release of the application than the
     /// [active](crate::RaftManager::active_release) one, so it can neither start nor join.
     #[error(
@@ -356,8 +332,9 @@ pub fn handshake_advice(code: &str) -> &'static str {
              list some existing members"
         }
         HandshakeFailure::VersionMismatch => {
-            "upgrade Quicraft on the node that runs the older version; no node can go back to a \
-             version from before the cluster's last protocol switch (docs/upgrading.md)"
+            "upgrade Quicraft on the node that runs the older version, or on all nodes together if \
+             that is older than 0.1.6; no node can go back to a version from before the cluster's last \
+             protocol switch (docs/upgrading.md)"
         }
         HandshakeFailure::NotMember => {
             "one of the nodes does not know the other, so check their member lists"
@@ -387,17 +364,6 @@ fn one_or_more_groups(count: usize, first: &GroupName) -> String {
         format!("group {first}")
     } else {
         format!("{count} groups, including {first},")
-    }
-}
-
-fn too_old(version: Option<u16>) -> String {
-    match version {
-        Some(version) => format!(
-            "uses protocol version {version}, but zones need version {ZONES_SINCE}; upgrade the node"
-        ),
-        None => {
-            "has not connected, so it may be too old for zones; start it or remove it".to_owned()
-        }
     }
 }
 

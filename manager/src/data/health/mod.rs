@@ -11,8 +11,8 @@
 //! each node probes the leaders of its groups twice per second, with one call per peer. The response
 //! also carries each group's commit index, which shows whether this node is catching up.
 //!
-//! A peer that runs version 0.1.1 or older cannot report its quorums, and neither can a manager
-//! without a cluster. Such a leader is trusted for as long as it is reachable.
+//! A manager without a cluster cannot report its quorums. Such a leader is trusted for as long as it
+//! is reachable.
 //!
 //! # Disks
 //!

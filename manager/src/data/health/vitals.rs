@@ -1,28 +1,13 @@
 //! The facts about a node that an operator sees in the cluster's status (PROTOCOL.md, M19).
 //!
-//! A reason is sent as its label, which [`SymptomKind`] interprets. A node whose version has no vitals
-//! sends only messages, and this module is the one place that parses them.
+//! A reason is sent as its label, which [`SymptomKind`] interprets.
 
 use quicraft_transport::TransportHandle;
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
 use super::limits::CRLS_REPORTED_MAX;
 use super::{Health, Reason};
 use crate::GroupName;
-
-/// The first protocol version whose vitals include the CRLs.
-const CRLS_SINCE: u16 = 8;
-
-/// The fields of [`Vitals`] in protocol version 7.
-type Vitals7 = (
-    Option<bool>,
-    Vec<Symptom>,
-    Option<u64>,
-    Option<u64>,
-    Vec<CredentialExpiry>,
-    Option<String>,
-);
 
 /// A node's readiness, problems, disk and credentials, as returned by
 /// [`RaftManager::vitals_of`](crate::RaftManager::vitals_of).
@@ -61,19 +46,11 @@ pub struct CrlInUse {
     pub revoked_hash: String,
 }
 
-/// [`Vitals`] in the form that a peer's protocol version expects.
-#[derive(Serialize)]
-#[serde(untagged)]
-pub(crate) enum SentVitals {
-    Current(Vitals),
-    Version7(Vitals7),
-}
-
 /// A [`Reason`] in a form that can be sent to another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Symptom {
-    /// The reason's [label](Reason::label), or `other` if the node's version reports only text.
+    /// The reason's [label](Reason::label).
     pub reason: String,
     /// The error or the values behind the reason. It may be empty.
     pub detail: String,
@@ -187,48 +164,6 @@ impl Vitals {
                 && (symptom.groups.is_empty() || symptom.groups.contains(group))
         })
     }
-
-    /// Returns the response for a link of the protocol version `version`.
-    pub(crate) fn for_version(self, version: u16) -> SentVitals {
-        if version >= CRLS_SINCE {
-            return SentVitals::Current(self);
-        }
-        SentVitals::Version7((
-            self.is_ready,
-            self.symptoms,
-            self.data_bytes,
-            self.free_bytes,
-            self.expiries,
-            self.credential_error,
-        ))
-    }
-
-    /// Decodes a response of any protocol version. The length tells the versions apart, which works
-    /// even if the link has been replaced since the response arrived.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        if let Ok(vitals) = RaftCodec::decode(bytes) {
-            return Some(vitals);
-        }
-        let (is_ready, symptoms, data_bytes, free_bytes, expiries, credential_error) =
-            RaftCodec::decode::<Vitals7>(bytes).ok()?;
-        Some(Self {
-            is_ready,
-            symptoms,
-            data_bytes,
-            free_bytes,
-            expiries,
-            credential_error,
-            crls: None,
-        })
-    }
-
-    /// Converts the `concerns` of a node whose version has no vitals.
-    pub(crate) fn from_text(concerns: Vec<String>) -> Self {
-        Self {
-            symptoms: concerns.into_iter().map(Symptom::from_text).collect(),
-            ..Self::default()
-        }
-    }
 }
 
 impl Symptom {
@@ -237,20 +172,6 @@ impl Symptom {
             reason: reason.label().to_owned(),
             detail: reason.detail(),
             groups: reason.groups().to_vec(),
-        }
-    }
-
-    /// Converts a message from a node whose version has no vitals.
-    fn from_text(message: String) -> Self {
-        let label = if message.starts_with("there is no quorum") {
-            "no_quorum"
-        } else {
-            "other"
-        };
-        Self {
-            reason: label.to_owned(),
-            detail: message,
-            groups: Vec::new(),
         }
     }
 

@@ -207,30 +207,26 @@ pub enum MetaCommand {
         /// The group ID, so that a later group with the same name is not affected.
         id: u64,
     },
-    /// Changes the cluster's zones. Nodes that use a protocol version below 5 cannot decode this
-    /// command, so propose it only through [`RaftManager::set_zone`](crate::RaftManager::set_zone)
-    /// and the related calls, which check the versions.
+    /// Changes the cluster's zones. Propose it only through
+    /// [`RaftManager::set_zone`](crate::RaftManager::set_zone) and the related calls.
     Zones(ZoneCommand),
     /// Replaces the whole cluster state. Only a [restore or recovery](crate::recovery) writes this
     /// command, on a stopped node, and it is never sent to a peer.
     Reset(Box<super::MetaState>),
-    /// Switches the application's release, or holds the switch back. Nodes that use a protocol
-    /// version below 6 cannot decode this command, so propose it only through
+    /// Switches the application's release, or holds the switch back. Propose it only through
     /// [`RaftManager::activate_release`](crate::RaftManager::activate_release) and the related
     /// calls, which check the versions.
     Release(ReleaseCommand),
-    /// Sets a replication factor, or moves replicas. Nodes that use a protocol version below 6
-    /// cannot decode this command, so propose it only through
-    /// [`RaftManager::set_replication`](crate::RaftManager::set_replication) and the related calls,
-    /// which check the versions.
+    /// Sets a replication factor, or moves replicas. Propose it only through
+    /// [`RaftManager::set_replication`](crate::RaftManager::set_replication) and the related calls.
     Replication(ReplicationCommand),
-    /// Records that every node uses this protocol version or a later one. Nodes that use a version
-    /// below 7 cannot decode this command, so propose it only through
+    /// Records that every node uses this protocol version or a later one. It locks the others out,
+    /// so propose it only through
     /// [`RaftManager::activate_release`](crate::RaftManager::activate_release), which checks the
     /// versions.
     Protocol(u16),
     /// Begins, advances or ends an [operation](crate::operations). It is proposed only after
-    /// [`MetaCommand::Protocol`], because older nodes cannot decode it.
+    /// [`MetaCommand::Protocol`].
     Operation(OperationCommand),
 }
 

@@ -18,7 +18,6 @@ use tokio::sync::watch;
 
 pub use command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaReply, NewGroup};
 pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, NodeStanding};
-pub(crate) use release::{PROTOCOL_SWITCHES_SINCE, RELEASES_SINCE};
 pub use release::{ReleaseCommand, ReleaseState};
 pub(crate) use state::NUMBERS_END;
 pub use state::{GroupRecord, META_VOTERS_MAX, MetaState, NodeEntry};

@@ -2,12 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first protocol version whose nodes can read a [`ReleaseCommand`].
-pub(crate) const RELEASES_SINCE: u16 = 6;
-
-/// The first protocol version that a cluster can [switch to](crate::MetaCommand::Protocol).
-pub(crate) const PROTOCOL_SWITCHES_SINCE: u16 = 7;
-
 /// The cluster's record of the application's releases. See
 /// [`RaftManager::active_release`](crate::RaftManager::active_release).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -120,14 +120,12 @@ pub struct MetaState {
     /// The application's active release, or `None` if the cluster has never switched to a release
     /// or held a switch back.
     pub release: Option<ReleaseState>,
-    /// Whether the cluster was restored from a backup or recovered from a lost majority. This is
-    /// recorded only if `release` was set by then, because older nodes cannot store it.
+    /// Whether the cluster was restored from a backup or recovered from a lost majority.
     pub is_restored: bool,
     /// The replication factors and the replica moves, or `None` if the cluster has never had a
     /// factor or paused rebalancing. It is set only after `release`.
     pub replication: Option<Replication>,
-    /// The protocol version that the cluster has switched to, or `None` if it may still have nodes
-    /// that use a version below 7. See
+    /// The protocol version that the cluster has switched to, or `None` before its first switch. See
     /// [`RaftManager::active_protocol`](crate::RaftManager::active_protocol).
     pub protocol: Option<u16>,
     /// The operations that are in progress or have ended recently. There are none before the

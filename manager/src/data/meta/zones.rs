@@ -13,9 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::{GroupRecord, GroupRole, GroupSelection, MetaRefusal, MetaState, NodeStanding};
 use crate::GroupName;
 
-/// The first protocol version whose nodes can apply a [`ZoneCommand`] and read [`Zones`].
-pub(crate) const ZONES_SINCE: u16 = 5;
-
 /// The maximum number of preferred leader zones in a [`ZonePolicy`]. The limit keeps the cluster
 /// state small, because every group stores its own list.
 pub const LEADER_ZONES_MAX: usize = 8;

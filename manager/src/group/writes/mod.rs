@@ -16,12 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use openraft::RaftTypeConfig;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
+use openraft::raft::WriteOption;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use openraft::{Raft, RaftTypeConfig};
-use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use quicraft_transport::{NodeId, batch};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
@@ -234,7 +234,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         let count = callers.len();
         let entries = self.applied.remaining(&self.raft) + count;
 
-        let results = Raft::client_write_many.call_with_default(&self.raft.raft, batch.commands);
+        let results = self
+            .raft
+            .client_write_many(batch.commands, WriteOption::default());
         let responses = results.try_flatten_stream().map_ok(|result| match result {
             Ok(written) => {
                 self.applied.record(written.log_id.index);

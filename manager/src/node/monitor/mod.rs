@@ -17,7 +17,6 @@ use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_storage::DiskLevel;
 use quicraft_transport::GroupId;
@@ -170,16 +169,9 @@ impl Monitor {
             if node == self.me {
                 return Some(self.vitals());
             }
-            if control::is_outdated(transport, node) {
-                return self
-                    .concerns_of(node, deadline)
-                    .await
-                    .map(Vitals::from_text);
-            }
-            let reply = control::call(transport, node, method::VITALS, Bytes::new(), deadline)
+            control::ask(transport, node, method::VITALS, &(), deadline)
                 .await
-                .ok()?;
-            Vitals::decode(&reply)
+                .ok()
         })
     }
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::quorum::Evidence;
 use crate::GroupStatus;
-use crate::observation::peers::{Condition, DOUBTS_SINCE, Disk};
-use crate::requests::control::{ask, call, is_before, is_outdated, method};
+use crate::observation::peers::{Condition, Disk};
+use crate::requests::control::{call, method};
 
 /// The body of the response to a health probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) struct Response {
     pub(super) received: Instant,
     /// The peer's report, or `None` if the peer does not serve health probes.
     pub(super) report: Option<PeerReport>,
-    /// The peer's condition, until it is moved to the table. It is empty before protocol version 7.
+    /// The peer's condition, until it is moved to the table. It is empty if the peer has no cluster.
     pub(super) condition: Condition,
 }
 
@@ -84,33 +84,22 @@ pub(super) async fn send(
     peer: u64,
     deadline: Instant,
 ) -> Option<Response> {
-    if !is_outdated(transport, peer) {
-        // Protocol rule M14. The peer's version may become known only during this call.
-        match call(transport, peer, method::CONDITION, Bytes::new(), deadline).await {
-            Ok(reply) => {
-                let has_doubts = !is_before(transport, peer, DOUBTS_SINCE);
-                let (report, condition) = decode_condition(&reply, has_doubts).ok()?;
-                return Some(Response {
-                    condition,
-                    ..Response::new(Some(report))
-                });
-            }
-            Err(error) if is_unknown_method(&*error) => {}
-            Err(_) => return None,
+    // Protocol rule M14.
+    match call(transport, peer, method::CONDITION, Bytes::new(), deadline).await {
+        Ok(reply) => {
+            let (report, condition) = decode_condition(&reply).ok()?;
+            Some(Response {
+                condition,
+                ..Response::new(Some(report))
+            })
         }
-    }
-    match ask(transport, peer, method::HEALTH, &(), deadline).await {
-        Ok(report) => Some(Response::new(Some(report))),
         Err(error) if is_unknown_method(&*error) => Some(Response::new(None)),
         Err(_) => None,
     }
 }
 
 /// Decodes the response to `CONDITION`.
-fn decode_condition(reply: &[u8], has_doubts: bool) -> Result<(PeerReport, Condition), CodecError> {
-    if !has_doubts {
-        return RaftCodec::decode(reply);
-    }
+fn decode_condition(reply: &[u8]) -> Result<(PeerReport, Condition), CodecError> {
     let (report, condition, doubts) = RaftCodec::decode(reply)?;
     Ok((
         report,
@@ -138,9 +127,8 @@ mod tests {
     #[test]
     fn doubts_have_a_stable_encoding() {
         let mut reply = vec![0; 11];
-        assert!(decode_condition(&reply, false).unwrap().1.doubts.is_empty());
         reply.extend([3, 7, 1, 8, 2, 9, 3]);
-        let (_, condition) = decode_condition(&reply, true).unwrap();
+        let (_, condition) = decode_condition(&reply).unwrap();
         let expected = [
             (7, Doubt::Disputed),
             (8, Doubt::Damaged),

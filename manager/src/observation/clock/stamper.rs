@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 /// [`RaftManager::start_stamped_group`](crate::RaftManager::start_stamped_group).
 pub trait Stamper<D>: Send + Sync + 'static {
     /// Returns whether `command` needs the time. Return `false` for as long as some node cannot
-    /// read a stamp, or uses a protocol version below 6.
+    /// read a stamp.
     fn wants_time(&self, command: &D) -> bool;
 
     /// Returns `command` with the time `now` in it. The command may grow by 24 bytes, or by more if

@@ -26,13 +26,6 @@ pub(super) enum SkipReason {
     DigestFailed(String),
     #[error("it is not connected")]
     NotConnected,
-    #[error(
-        "it uses protocol version {version}, whose digests cannot be compared with those of \
-         version {needed}"
-    )]
-    OutdatedMember { version: u16, needed: u16 },
-    #[error("its digests cannot be compared with those of protocol version {version}")]
-    OutdatedLeader { version: u16 },
     #[error("it has stopped, because its leader has contradicted it")]
     Contradicted,
     #[error("it is still computing an earlier digest")]

@@ -22,12 +22,6 @@ use super::{Comparison, Doubt, Findings, ReplicaDigest};
 use crate::requests::forward::{MemberError, Origin, encoded, method};
 use crate::{GroupClient, GroupProgress, OperationError};
 
-/// The first protocol version that can compare replicas.
-const COMPARES_SINCE: u16 = 6;
-
-/// The first protocol version whose digests are computed as this node computes them.
-const SAME_DIGESTS_SINCE: u16 = 7;
-
 /// A request from the leader to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
@@ -214,14 +208,6 @@ impl Participant {
         if !peer.is_linked() {
             return Err(SkipReason::NotConnected);
         }
-        if let Some(version) = peer.version()
-            && version < SAME_DIGESTS_SINCE
-        {
-            return Err(SkipReason::OutdatedMember {
-                version,
-                needed: SAME_DIGESTS_SINCE,
-            });
-        }
 
         let body = encoded(step).map_err(|error| SkipReason::CallFailed(error.in_full()))?;
         let request = Request::new(origin.id, method::DIGEST, body);
@@ -234,17 +220,8 @@ impl Participant {
         response.map_err(SkipReason::Reported)
     }
 
-    /// Takes one step of a comparison for `leader`, whose link has the protocol version `version`.
-    pub(crate) async fn serve_peer(
-        &self,
-        step: &Step,
-        leader: u64,
-        version: u16,
-        deadline: Instant,
-    ) -> Response {
-        if version < SAME_DIGESTS_SINCE {
-            return Err(SkipReason::OutdatedLeader { version }.to_string());
-        }
+    /// Takes one step of a comparison for `leader`.
+    pub(crate) async fn serve_peer(&self, step: &Step, leader: u64, deadline: Instant) -> Response {
         self.serve(step, leader, deadline)
             .await
             .map_err(|reason| reason.to_string())
@@ -348,20 +325,10 @@ pub(crate) async fn request(
     deadline: Instant,
 ) -> Result<Comparison, OperationError> {
     // The deadline is long enough to digest a large state, so first check with a shorter one that
-    // the leader responds and supports comparisons.
+    // the leader responds.
     let origin = &group.origin;
     let progress_deadline = deadline.min(Instant::now() + origin.config.step_timeout);
-    let leader = group.progress(progress_deadline).await?.leader;
-    if leader != origin.me()
-        && let Ok(peer) = NodeId::new(leader)
-        && let Some(version) = origin.handle.peer(peer).version()
-        && version < COMPARES_SINCE
-    {
-        return Err(origin.failed(format_args!(
-            "its leader, node {leader}, uses protocol version {version}, but comparisons need \
-             version {COMPARES_SINCE}; upgrade that node"
-        )));
-    }
+    group.progress(progress_deadline).await?;
 
     // Leave successful comparisons out of the request metrics, because every group is compared
     // eventually and would get its own time series.

@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::observation::compare::Doubt;
 
-/// The first protocol version in which a node reports [`Condition::doubts`].
-pub(crate) const DOUBTS_SINCE: u16 = 9;
-
 /// The first protocol version in which [`Trouble::Outvoted`] may also mean that a replica is suspended.
 const SUSPENSIONS_SINCE: u16 = 10;
 
@@ -71,7 +68,7 @@ pub(crate) struct Condition {
     /// The snapshots that the node is saving, sending, receiving or loading.
     pub(crate) copies: Vec<CopyProgress>,
     /// The evidence that comparisons have found against the node's replicas, by group ID. It is sent
-    /// after the condition, since protocol version 9.
+    /// after the condition.
     #[serde(skip)]
     pub(crate) doubts: BTreeMap<u64, Doubt>,
 }
@@ -79,17 +76,16 @@ pub(crate) struct Condition {
 impl Condition {
     /// Returns the condition for a peer with the protocol version `version`. An older peer would take a
     /// suspended replica for a wrong one and might delete it, so it learns only that it cannot serve.
-    pub(crate) fn for_version(&self, version: u16) -> Self {
-        let mut condition = self.clone();
+    pub(crate) fn for_version(mut self, version: u16) -> Self {
         if version >= SUSPENSIONS_SINCE {
-            return condition;
+            return self;
         }
-        for (id, trouble) in &mut condition.troubles {
+        for (id, trouble) in &mut self.troubles {
             if *trouble == Trouble::Outvoted && self.doubts.get(id) != Some(&Doubt::Outvoted) {
                 *trouble = Trouble::Stuck;
             }
         }
-        condition
+        self
     }
 }
 
@@ -105,7 +101,7 @@ mod tests {
             doubts: [(1, Doubt::Outvoted), (2, Doubt::Disputed)].into(),
             ..Condition::default()
         };
-        assert_eq!(condition.for_version(10), condition);
+        assert_eq!(condition.clone().for_version(10), condition);
         let expected = [(1, Trouble::Outvoted), (2, Trouble::Stuck)].into();
         assert_eq!(condition.for_version(9).troubles, expected);
     }

@@ -8,9 +8,6 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quicraft_transport::{Refusal, RefusalCode};
 
-/// The first protocol version with [`PROPOSE_MANY`](super::method::PROPOSE_MANY).
-pub(super) const BATCHES_SINCE: u16 = 8;
-
 /// The maximum number of requests in a batch. With short responses, the reply then stays below the size
 /// from which the Call lane has to confirm its receipt.
 pub(crate) const REQUESTS_MAX: usize = 64;

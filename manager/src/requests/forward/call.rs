@@ -8,14 +8,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::ready;
 use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
 use quicraft_transport::link::{CallLane, Peer, Request};
-use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use quicraft_transport::{
     CallError, NodeId, Refusal, RefusalCode, TransportConfig, UnreachableReason,
 };
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::batch::{self, BATCHES_SINCE, Commands, HEAD_BYTES};
+use super::batch::{self, Commands, HEAD_BYTES};
 use super::pending::{Body, Pending, Reply, Replying, Response};
 use super::wire::parked_ticket;
 use super::{Answer, GroupClient, MemberError, Outcome, method};
@@ -34,7 +33,7 @@ impl GroupClient {
 
         let peer = handle.peer(id);
         // A request that waits for a link is sent alone, so that its caller can still cancel it.
-        if !peer.is_linked() || peer.version().is_none_or(|version| version < BATCHES_SINCE) {
+        if !peer.is_linked() {
             return 0;
         }
         let call_bytes = CALL_SHARED_BYTES_MAX.min(peer.frame_bytes_max());
@@ -59,42 +58,29 @@ impl GroupClient {
             return reply;
         }
 
-        let encoder = match peer {
-            Some(peer) => ValueEncoder::for_peer(peer),
-            None => ValueForm::Named.encoder(),
-        };
         let call = Call {
             client: self.clone(),
             peer: peer.cloned(),
-            method: method::in_form(first.question.method, encoder.form()),
+            method: first.question.method,
             repeatable: first.question.repeatable,
             deadline,
         };
 
         let config = self.origin.handle.config();
         let count = requests.len();
-        let is_proposal = first.bytes().is_some();
-        let reply = if call.method == method::PROPOSE_NAMED && count > 1 {
-            encode_commands(requests, config, encoder)
-                .map(|commands| call.propose_many(commands).boxed())
-        } else if is_proposal && count > 1 {
-            let text = "it has just restarted with an older protocol version";
-            Err(MemberError::NotNow(text.to_owned()))
+        let reply = if call.method == method::PROPOSE && count > 1 {
+            encode_commands(requests, config).map(|commands| call.propose_many(commands).boxed())
         } else {
-            encode_body(first, config, encoder).map(|body| call.ask(body, count).boxed())
+            encode_body(first, config).map(|body| call.ask(body, count).boxed())
         };
         reply.unwrap_or_else(|error| ready(Err(error)).boxed())
     }
 }
 
-fn encode_body(
-    request: &Pending,
-    config: &TransportConfig,
-    encoder: ValueEncoder,
-) -> Result<Bytes, MemberError> {
+fn encode_body(request: &Pending, config: &TransportConfig) -> Result<Bytes, MemberError> {
     match &request.question.body {
         Body::Encoded(body) => Ok(body.clone()),
-        Body::Command(command, _) => command.encode(config, encoder),
+        Body::Command(command, _) => command.encode(config),
     }
 }
 
@@ -102,15 +88,14 @@ fn encode_body(
 fn encode_commands(
     requests: &[Pending],
     config: &TransportConfig,
-    encoder: ValueEncoder,
 ) -> Result<Vec<(Duration, Bytes)>, MemberError> {
     let now = Instant::now();
     let mut commands = Vec::with_capacity(requests.len());
     for request in requests {
         // Report a temporary error, because the failure may concern only this command. The command
         // gets the real error when it is retried alone.
-        let command = encode_body(request, config, encoder)
-            .map_err(|error| MemberError::NotNow(error.to_string()))?;
+        let command =
+            encode_body(request, config).map_err(|error| MemberError::NotNow(error.to_string()))?;
         commands.push((request.question.deadline - now, command));
     }
     Ok(commands)
@@ -163,7 +148,7 @@ impl Call {
 
     /// Interprets the `response` to one request, which may be the ticket of a parked proposal.
     fn outcome(&self, response: &Bytes) -> Outcome<Response> {
-        if self.method == method::PROPOSE_NAMED
+        if self.method == method::PROPOSE
             && let Some((awaited, ticket)) = parked_ticket(response)
         {
             return Outcome::Parked(awaited, self.clone().collect_parked(ticket).boxed());
@@ -185,7 +170,7 @@ impl Call {
         let answer = Answer::split(response).map_err(|error| match self.method {
             // Do not retry, because that would apply the command again and produce the same
             // undecodable response.
-            method::PROPOSE | method::PROPOSE_NAMED => MemberError::Unanswerable(error.in_full()),
+            method::PROPOSE => MemberError::Unanswerable(error.in_full()),
             _ => MemberError::Unknown(error.in_full()),
         })?;
 
@@ -198,7 +183,7 @@ impl Call {
             }
             answer => {
                 let result: Bytes = Result::from(answer)?;
-                Ok(Response::Encoded(result, method::form(self.method)))
+                Ok(Response::Encoded(result))
             }
         }
     }

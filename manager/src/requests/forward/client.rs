@@ -284,7 +284,7 @@ impl GroupClient {
         served: Served,
     ) -> Result<(u64, T), RequestError> {
         let reason = match served.response {
-            Response::Encoded(bytes, _) => match RaftCodec::decode(&bytes) {
+            Response::Encoded(bytes) => match RaftCodec::decode(&bytes) {
                 Ok(result) => return Ok((served.node, result)),
                 Err(error) => error.in_full(),
             },

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, written_form};
+use quicraft_transport::openraft_010::{CodecError, ValueForm, written_form};
 use quicraft_transport::{TransportConfig, TransportHandle};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,19 +37,10 @@ pub(crate) const fn answer_bytes_max(config: &TransportConfig) -> usize {
 }
 
 /// Checks that the entry for `command` is within the entry size limit of `config`.
-pub(crate) fn fits_log(
-    config: &TransportConfig,
-    form: ValueForm,
-    command: &[u8],
-) -> Result<(), MemberError> {
-    let (size, written) = match form {
-        ValueForm::Positional => (command.len(), form),
-        // The first byte names the form in which the rest is written.
-        ValueForm::Named => (
-            command.len().saturating_sub(1),
-            written_form(command).unwrap_or(form),
-        ),
-    };
+pub(crate) fn fits_log(config: &TransportConfig, command: &[u8]) -> Result<(), MemberError> {
+    // The first byte names the form in which the rest is written.
+    let size = command.len().saturating_sub(1);
+    let written = written_form(command).unwrap_or(ValueForm::Named);
     let limit = command_bytes_max(config, written);
     if size <= limit {
         Ok(())
@@ -58,7 +49,7 @@ pub(crate) fn fits_log(
     }
 }
 
-/// A command that has passed two checks: every node of the cluster can decode it, and its log entry
+/// A command that has passed two checks: it survives its encoding, and its log entry
 /// is small enough for followers to accept.
 pub(crate) struct Checked<T> {
     /// The command after it was encoded and decoded again, which is how other nodes will see it.
@@ -67,9 +58,9 @@ pub(crate) struct Checked<T> {
     pub(crate) command: T,
     /// The size of the encoded command in bytes.
     pub(super) size: usize,
-    /// The encoder that was used and the bytes that it produced. Only set if the command was
+    /// The encoded command. Only set if the command was
     /// expected to be sent to another node.
-    encoded: Option<(ValueEncoder, Bytes)>,
+    encoded: Option<Bytes>,
 }
 
 /// The initial and the largest capacity of [`BUFFER`], in bytes.
@@ -92,16 +83,15 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         command: T,
         will_be_sent: bool,
     ) -> Result<Self, MemberError> {
-        let encoder = ValueEncoder::for_cluster(handle);
         let mut bytes = BUFFER.take();
         bytes.reserve(*BUFFER_BYTES.start());
-        let decoded = encode(handle.config(), encoder, &command, &mut bytes)?;
+        let decoded = encode(handle.config(), &command, &mut bytes)?;
         let command = decoded.unwrap_or(command);
         let size = bytes.len();
 
         let mut encoded = None;
         if will_be_sent {
-            encoded = Some((encoder, bytes.freeze()));
+            encoded = Some(bytes.freeze());
         } else if BUFFER_BYTES.contains(&bytes.capacity()) {
             bytes.clear();
             BUFFER.set(bytes);
@@ -113,20 +103,14 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         })
     }
 
-    /// Returns the command encoded with `encoder`, as the body of a request that forwards the
-    /// proposal. Reuses the bytes from the check if the same encoder produced them.
-    pub(super) fn body(
-        &self,
-        config: &TransportConfig,
-        encoder: ValueEncoder,
-    ) -> Result<Bytes, MemberError> {
-        if let Some((used, bytes)) = &self.encoded
-            && *used == encoder
-        {
+    /// Returns the encoded command, as the body of a request that forwards the
+    /// proposal. Reuses the bytes from the check if they were kept.
+    pub(super) fn body(&self, config: &TransportConfig) -> Result<Bytes, MemberError> {
+        if let Some(bytes) = &self.encoded {
             return Ok(bytes.clone());
         }
         let mut bytes = BytesMut::new();
-        encode(config, encoder, &self.command, &mut bytes)?;
+        encode(config, &self.command, &mut bytes)?;
         Ok(bytes.freeze())
     }
 }
@@ -135,17 +119,17 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
 /// that can differ.
 fn encode<T: Serialize + DeserializeOwned>(
     config: &TransportConfig,
-    encoder: ValueEncoder,
     command: &T,
     into: &mut BytesMut,
 ) -> Result<Option<T>, MemberError> {
-    let limit = command_bytes_max(config, encoder.form());
-    let encoded = encoder.limiting_depth().write(command, limit, into);
+    let limit = command_bytes_max(config, ValueForm::Named);
+    let encoder = ValueForm::Named.encoder().limiting_depth();
+    let encoded = encoder.write(command, limit, into);
     let (_, decoded) = encoded.map_err(|error| match error {
         CodecError::TooLong { size, .. } => MemberError::TooLarge { size, limit },
         error => MemberError::Unsendable(error.in_full()),
     })?;
-    fits_log(config, encoder.form(), into)?;
+    fits_log(config, into)?;
     Ok(decoded)
 }
 
@@ -190,14 +174,12 @@ mod tests {
         let too_large = |size, limit| Err(MemberError::TooLarge { size, limit });
         let command = |form: u8, size: usize| [&[form][..], &vec![0; size]].concat();
         for (first, limit) in [(0, 872), (1, 936)] {
-            let fits = |size| fits_log(&config, ValueForm::Named, &command(first, size));
+            let fits = |size| fits_log(&config, &command(first, size));
             assert_eq!(
                 (fits(limit), fits(limit + 1)),
                 (Ok(()), too_large(limit + 1, limit))
             );
         }
-        let fits = |size| fits_log(&config, ValueForm::Positional, &vec![0; size]);
-        assert_eq!((fits(936), fits(937)), (Ok(()), too_large(937, 936)));
         config.entry_bytes_max = 1;
         assert_eq!(command_bytes_max(&config, ValueForm::Named), 0);
     }

@@ -36,7 +36,7 @@ pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 
 pub(crate) use attempt::LAST_WORD;
-pub(crate) use command::{Checked, answer_bytes_max, fits_log};
+pub(crate) use command::{answer_bytes_max, fits_log};
 pub(crate) use guide::{Guide, Members, TimedOut};
 pub(crate) use leader_queue::LeaderQueues;
 pub(crate) use member_error::MemberError;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quicraft_transport::TransportConfig;
-use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -66,9 +65,8 @@ pub(super) enum Body {
 
 /// A command of any type.
 pub(super) trait Command: Any + Send + Sync {
-    /// Encodes the command with an `encoder` whose output the leader can decode.
-    fn encode(&self, config: &TransportConfig, encoder: ValueEncoder)
-    -> Result<Bytes, MemberError>;
+    /// Encodes the command for the leader.
+    fn encode(&self, config: &TransportConfig) -> Result<Bytes, MemberError>;
 
     /// Passes the commands of `requests` to the local Raft without encoding them. Returns `None`
     /// unless all of them have the same type as this command, and this command was proposed through
@@ -92,7 +90,7 @@ pub(super) type Ended = Vec<(Pending, Outcome<Response>)>;
 
 /// The result of a request. The caller decodes it, because that may take long.
 pub(crate) enum Response {
-    Encoded(Bytes, ValueForm),
+    Encoded(Bytes),
     /// The [result](super::Written) of a command that was proposed on this node.
     Written(Box<dyn Any + Send>),
 }
@@ -181,7 +179,7 @@ impl Pending {
         let result = result.map_err(|error| reported(method, error, self.lost.map(|lost| *lost)));
         let is_measured = match &result {
             Ok(Responded {
-                response: Response::Encoded(bytes, _),
+                response: Response::Encoded(bytes),
                 ..
             }) => (self.question.is_measured)(bytes),
             _ => true,

@@ -10,7 +10,7 @@ use openraft::type_config::alias::LogIdOf;
 use openraft::{RaftTypeConfig, ReadPolicy};
 use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
-use quicraft_transport::openraft_010::{ValueEncoder, decode_value};
+use quicraft_transport::openraft_010::{ValueForm, decode_value};
 use quicraft_transport::task::detach;
 use quicraft_transport::{NodeId, TransportConfig};
 use tokio::time::Instant;
@@ -102,12 +102,8 @@ struct Proposal<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Command for Proposal<C> {
-    fn encode(
-        &self,
-        config: &TransportConfig,
-        encoder: ValueEncoder,
-    ) -> Result<Bytes, MemberError> {
-        self.checked.body(config, encoder)
+    fn encode(&self, config: &TransportConfig) -> Result<Bytes, MemberError> {
+        self.checked.body(config)
     }
 
     fn propose_here(&self, requests: &[Pending]) -> Option<Replying> {
@@ -173,9 +169,11 @@ impl GroupClient {
 
         let served = self.ask(&origin.proposals, question).await?;
         let (log_id, response): Written<C> = match served.response {
-            Response::Encoded(bytes, form) => decode_value(form, &bytes).map_err(|error| {
-                origin.error(served.node, MemberError::Unknown(error.in_full()))
-            })?,
+            Response::Encoded(bytes) => {
+                decode_value(ValueForm::Named, &bytes).map_err(|error| {
+                    origin.error(served.node, MemberError::Unknown(error.in_full()))
+                })?
+            }
             #[expect(clippy::expect_used, reason = "`here` has the same type config")]
             Response::Written(written) => *written.downcast().expect("the result has its type"),
         };

@@ -2,12 +2,11 @@
 //!
 //! A request body holds only the command, because the frame already carries the group, the sender
 //! and the deadline. A response is one tag byte that identifies the variant, followed by the
-//! encoded payload. Commands and their results are application types, and are encoded with or
-//! without field names, depending on the method.
+//! encoded payload. Commands and their results are application types, and are encoded with field names.
 
 use bytes::{Bytes, BytesMut};
 use openraft::ReadPolicy;
-use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, ValueEncoder};
+use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, ValueForm};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -16,10 +15,9 @@ use super::{Awaited, MemberError};
 /// The method numbers of the requests that the manager sends to a group. Numbers below 256 belong
 /// to the Raft RPCs.
 pub(crate) mod method {
-    use quicraft_transport::openraft_010::ValueForm;
+    /// The lowest number that is reserved for these methods.
+    pub(crate) const FIRST: u16 = 0x100;
 
-    /// Proposes a command to the leader. The response is the result of applying it.
-    pub(crate) const PROPOSE: u16 = 0x100;
     /// Asks the leader which entry a state machine must have applied to serve a read now.
     pub(crate) const READ_POINT: u16 = 0x101;
     /// Asks the leader to take one step towards the desired role of a node. The response is the
@@ -30,8 +28,8 @@ pub(crate) mod method {
     /// Asks the leader to transfer leadership to a given node. The response confirms the transfer,
     /// or is a refusal.
     pub(crate) const TRANSFER: u16 = 0x104;
-    /// Like [`PROPOSE`], but the command and the response are encoded with field names.
-    pub(crate) const PROPOSE_NAMED: u16 = 0x105;
+    /// Proposes a command to the leader. The response is the result of applying it.
+    pub(crate) const PROPOSE: u16 = 0x105;
     /// Asks any member for the duration of the lease that it grants to a leader. The response is in
     /// milliseconds.
     pub(crate) const LEASE: u16 = 0x106;
@@ -46,9 +44,9 @@ pub(crate) mod method {
     pub(crate) const SET_VOTERS: u16 = 0x10a;
     /// Asks the leader to tell the members that an outvoted replica is right.
     pub(crate) const TRUST: u16 = 0x10b;
-    /// Asks for the response to a [`PROPOSE_NAMED`] that the receiver has [parked](super::parked).
+    /// Asks for the response to a [`PROPOSE`] that the receiver has [parked](super::parked).
     pub(crate) const OUTCOME: u16 = 0x10c;
-    /// Makes several [`PROPOSE_NAMED`] requests in one [batch](crate::batch).
+    /// Makes several [`PROPOSE`] requests in one [batch](crate::batch).
     pub(crate) const PROPOSE_MANY: u16 = 0x10d;
     /// Like [`CHANGE`], but the leader takes no step that changes a vote.
     pub(crate) const PREPARE: u16 = 0x10e;
@@ -56,23 +54,6 @@ pub(crate) mod method {
     /// Returns whether `method` takes a step of a membership change.
     pub(crate) const fn is_change(method: u16) -> bool {
         matches!(method, CHANGE | PREPARE | SET_VOTERS)
-    }
-
-    /// Returns the method number to use instead of `method` when application types are encoded in
-    /// `form`.
-    pub(crate) const fn in_form(method: u16, form: ValueForm) -> u16 {
-        match (method, form) {
-            (PROPOSE, ValueForm::Named) => PROPOSE_NAMED,
-            (method, _) => method,
-        }
-    }
-
-    /// Returns the encoding that `method` uses for application types.
-    pub(crate) const fn form(method: u16) -> ValueForm {
-        match method {
-            PROPOSE_NAMED => ValueForm::Named,
-            _ => ValueForm::Positional,
-        }
     }
 }
 
@@ -101,13 +82,9 @@ const PARKED: u8 = 5;
 /// Replaces [`PARKED`] if the proposal waits for a majority.
 const PARKED_UNCOMMITTED: u8 = 6;
 
-/// The first protocol version with [`PARKED_UNCOMMITTED`].
-const UNCOMMITTED_SINCE: u16 = 9;
-
-/// Returns the response that tells a caller with this protocol `version` to request [`method::OUTCOME`]
-/// with `ticket`.
-pub(crate) fn parked(ticket: u64, awaited: Awaited, version: u16) -> Bytes {
-    let tag = if awaited == Awaited::Majority && version >= UNCOMMITTED_SINCE {
+/// Returns the response that tells a caller to request [`method::OUTCOME`] with `ticket`.
+pub(crate) fn parked(ticket: u64, awaited: Awaited) -> Bytes {
+    let tag = if awaited == Awaited::Majority {
         PARKED_UNCOMMITTED
     } else {
         PARKED
@@ -160,28 +137,20 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
 
     /// Appends a response whose result is an application type to `into`, staying within `bytes_max` if
     /// possible.
-    pub(crate) fn write(
-        &self,
-        encoder: ValueEncoder,
-        bytes_max: usize,
-        into: &mut BytesMut,
-    ) -> Result<(), CodecError> {
+    pub(crate) fn write(&self, bytes_max: usize, into: &mut BytesMut) -> Result<(), CodecError> {
         let Self::Done(result) = self else {
             return RaftCodec::encode(self, into);
         };
         into.extend_from_slice(&[DONE]);
-        encoder.limiting_depth().encode(result, bytes_max, into)?;
+        let encoder = ValueForm::Named.encoder().limiting_depth();
+        encoder.encode(result, bytes_max, into)?;
         Ok(())
     }
 
     #[cfg(test)]
-    pub(crate) fn encode_in(
-        &self,
-        encoder: ValueEncoder,
-        bytes_max: usize,
-    ) -> Result<Bytes, CodecError> {
+    pub(crate) fn encode_named(&self) -> Result<Bytes, CodecError> {
         let mut bytes = BytesMut::new();
-        self.write(encoder, bytes_max, &mut bytes)?;
+        self.write(usize::MAX, &mut bytes)?;
         Ok(bytes.freeze())
     }
 }
@@ -213,14 +182,14 @@ pub(crate) const fn policy_body(policy: &ReadPolicy) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use quicraft_transport::openraft_010::{ValueForm, decode_value};
+    use quicraft_transport::openraft_010::decode_value;
 
     use super::*;
 
-    fn decode(bytes: &[u8], form: ValueForm) -> Result<Answer<(u64, String)>, CodecError> {
+    fn decode(bytes: &[u8]) -> Result<Answer<(u64, String)>, CodecError> {
         Ok(
             match Result::from(Answer::split(&Bytes::copy_from_slice(bytes))?) {
-                Ok(result) => Answer::Done(decode_value(form, &result)?),
+                Ok(result) => Answer::Done(decode_value(ValueForm::Named, &result)?),
                 Err(error) => Err(error).into(),
             },
         )
@@ -238,31 +207,18 @@ mod tests {
             Answer::Failed("the disk is full".to_owned()),
         ];
         for answer in answers {
-            let named = answer
-                .encode_in(ValueForm::Named.encoder(), usize::MAX)
-                .unwrap();
-            let plain = answer.encode().unwrap();
-            assert_eq!(
-                answer
-                    .encode_in(ValueForm::Positional.encoder(), usize::MAX)
-                    .unwrap(),
-                plain
-            );
-            for (form, bytes) in [(ValueForm::Named, named), (ValueForm::Positional, plain)] {
-                assert_eq!(decode(&bytes, form).unwrap(), answer);
-                assert!(
-                    decode(&bytes[..bytes.len() - 1], form).is_err(),
-                    "{answer:?} truncated by one byte"
-                );
-            }
+            let bytes = answer.encode_named().unwrap();
+            assert_eq!(decode(&bytes).unwrap(), answer);
+            let truncated = decode(&bytes[..bytes.len() - 1]);
+            assert!(truncated.is_err(), "{answer:?} truncated by one byte");
         }
     }
 
     #[test]
     fn invalid_response_is_rejected_and_its_tag_is_named() {
-        let nothing = decode(&[], ValueForm::Named);
+        let nothing = decode(&[]);
         assert!(nothing.is_err());
-        let other = decode(&[5, 0], ValueForm::Named).unwrap_err();
+        let other = decode(&[5, 0]).unwrap_err();
         assert!(other.in_full().contains("`5`"), "{}", other.in_full());
     }
 }

@@ -4,6 +4,7 @@
 //! crate, and an older node replicates fields that it does not know without dropping them.
 
 mod meta;
+pub(super) mod old_formats;
 
 use std::cell::Cell;
 use std::fmt;
@@ -22,16 +23,13 @@ use quicraft_transport::openraft_010::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::old_formats::{EXTENDED, PLAIN};
 use super::pace::Reading;
 use super::payload::Payload;
 
-/// The version of a [`Command`] that has no optional fields. Every release can read it.
-const PLAIN: u8 = 2;
-/// The version of a [`Command`] whose header is followed by a byte of flags, and then by the field
-/// of each flag that is set, in the order of the flags. A command with an unknown flag is refused.
-const EXTENDED: u8 = 3;
-/// The version of a [`Command`] in format 3, which is laid out like an [`EXTENDED`] one. Its time is
-/// followed by the rest of a [`Reading`], and by the limit on request IDs if it has a request.
+/// The version of a [`Command`] in format 3. Its header is followed by a byte of flags, and then by the
+/// field of each flag that is set, in the order of the flags. A command with an unknown flag is refused.
+/// The time is followed by the rest of a [`Reading`], and by the limit on request IDs if it has a request.
 const PACED: u8 = 4;
 /// The version of a [`Command`] in format 4, which is laid out like a [`PACED`] one, and may have the
 /// [`CHECKED_FLAGS`].
@@ -43,7 +41,7 @@ const HAS_REQUEST: u8 = 2;
 /// The flags for the time and the cluster in a [`Stamp`].
 const HAS_TIME: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
-const EXTENDED_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
+const PACED_FLAGS: u8 = HAS_RELEASE | HAS_REQUEST | HAS_TIME | HAS_CLUSTER;
 /// The flags for [`Parts::author`] and [`Request::fingerprint`].
 const HAS_AUTHOR: u8 = 16;
 const HAS_FINGERPRINT: u8 = 32;
@@ -102,7 +100,8 @@ pub(crate) enum Command {
 /// the highest format that it has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Format {
-    /// Format 2, or format 1 for an entry without optional fields.
+    /// Format 2, or format 1 for an entry without optional fields. These are only
+    /// [read](old_formats).
     Basic,
     /// Format 3, in which the time has a [pace](super::pace).
     Paced,
@@ -115,8 +114,7 @@ impl Format {
     /// Returns the format of a cluster that has switched to the protocol version `protocol`.
     pub(crate) const fn of(protocol: Option<u16>) -> Self {
         match protocol {
-            None | Some(..7) => Self::Basic,
-            Some(7..10) => Self::Paced,
+            None | Some(..10) => Self::Paced,
             Some(10..) => Self::Checked,
         }
     }
@@ -188,8 +186,7 @@ impl Parts<'_> {
         match self.format {
             Format::Checked => CHECKED,
             Format::Paced => PACED,
-            Format::Basic if self.flags() != 0 => EXTENDED,
-            Format::Basic => PLAIN,
+            Format::Basic => old_formats::version(self.flags()),
         }
     }
 }
@@ -320,8 +317,8 @@ impl Stamp {
                 if has_flag(HAS_REQUEST) {
                     stamp.ids_max = Some(take(rest)?);
                 }
-            } else if let Some(time) = NonZeroU64::new(time) {
-                stamp.time = Time::Plain(time);
+            } else {
+                stamp.time = old_formats::stamped_time(time);
             }
         }
         if has_flag(HAS_CLUSTER) {
@@ -420,9 +417,9 @@ impl Command {
         let rest = &mut self.bytes();
         let (version, client, opened, sequence, ahead): Header = take(rest)?;
         let (format, known_flags) = match version {
-            PLAIN | EXTENDED => (Format::Basic, EXTENDED_FLAGS),
-            PACED => (Format::Paced, EXTENDED_FLAGS),
-            CHECKED => (Format::Checked, EXTENDED_FLAGS | CHECKED_FLAGS),
+            PLAIN | EXTENDED => (Format::Basic, PACED_FLAGS),
+            PACED => (Format::Paced, PACED_FLAGS),
+            CHECKED => (Format::Checked, PACED_FLAGS | CHECKED_FLAGS),
             _ => return None,
         };
         let flags: u8 = if version == PLAIN { 0 } else { take(rest)? };
@@ -475,10 +472,6 @@ impl Command {
             stamp,
             value: rest,
         })
-    }
-
-    pub(crate) fn is_extended(&self) -> bool {
-        matches!(self.bytes().first(), Some(&(EXTENDED | PACED | CHECKED)))
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -5,7 +5,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 /// The reason that makes a refusal a [`Response::TooManyWaiters`]. This text is part of the protocol.
 const TOO_MANY_WAITERS: &str = "too many callers are waiting for the shard";
 
-/// Takes the place of the release in the requests that protocol version 7 has added.
+/// Takes the place of the release in the requests for waiting queries.
 const EXTENDED: u64 = u64::MAX;
 
 /// The kinds of request that follow [`EXTENDED`].

@@ -50,7 +50,6 @@ struct Client {
     first: u64,
     /// The highest index that a surviving node had acknowledged before a repair, which may have lost it.
     lost_index: u64,
-    has_backlogs: bool,
     /// Whether the shard has compared the commands of request IDs from the start.
     compares_commands: bool,
     /// The timers that have been acknowledged, and whether a waiter has seen each of them fire.
@@ -73,9 +72,7 @@ impl TimerClients {
                 problems: Arc::default(),
                 first: 1 + (disasters << 20),
                 lost_index: acknowledged.filter(|_| disasters > 0).unwrap_or(0),
-                // In format 2, a backlog moves the time forward.
-                has_backlogs: !cluster.plan().features.has_old_format(),
-                compares_commands: cluster.plan().features.first_protocol.is_none(),
+                compares_commands: !cluster.plan().features.has_old_protocol,
                 timers: Arc::default(),
                 last_set: Arc::new(Mutex::new(Instant::now())),
             };
@@ -131,7 +128,7 @@ impl Client {
             let delay = rng.random_range(Duration::ZERO..longest);
             let rng_of_timer = SmallRng::seed_from_u64(rng.random());
             waiters.spawn(self.clone().follow(number, delay, rng_of_timer));
-            if self.has_backlogs && rng.random_ratio(1, 100) {
+            if rng.random_ratio(1, 100) {
                 let rng_of_backlog = SmallRng::seed_from_u64(rng.random());
                 waiters.spawn(self.clone().add_backlog(rng_of_backlog));
             }

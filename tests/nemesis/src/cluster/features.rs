@@ -42,8 +42,8 @@ pub struct Features {
     pub has_wrong_clocks: bool,
     /// Whether the correct clocks differ slightly from each other.
     pub has_skew: bool,
-    /// The earlier protocol version that the nodes start with before they are upgraded, if any.
-    pub first_protocol: Option<u16>,
+    /// Whether the nodes start with the previous protocol version, and are then upgraded.
+    pub has_old_protocol: bool,
     /// Whether the cluster is restored from a backup or recovered.
     pub has_disaster: bool,
     /// Whether that disaster is instead the loss of two nodes, which the running cluster repairs.
@@ -68,8 +68,8 @@ impl Features {
         let durability = kinds[rng.random_range(0..kinds.len())];
         let mut percent = |percent| rng.random_ratio(percent, 100);
         let (has_timers, has_releases) = (percent(75), percent(50));
-        let (has_old_protocol, has_disaster) = (percent(12), percent(25));
-        let mut features = Self {
+        let (has_old_protocol, has_disaster) = (percent(25), percent(25));
+        let features = Self {
             durability,
             has_timers,
             has_few_ids: has_timers && percent(50),
@@ -77,10 +77,9 @@ impl Features {
             changes_shards: has_releases && percent(33),
             has_factor: percent(40),
             has_zones: percent(33),
-            // Format 2 does not keep leases under wrong clocks.
-            has_wrong_clocks: !has_old_protocol && percent(60),
-            has_skew: !has_old_protocol && percent(33),
-            first_protocol: has_old_protocol.then_some(6),
+            has_wrong_clocks: percent(60),
+            has_skew: percent(33),
+            has_old_protocol,
             has_disaster,
             // After a disaster, one node briefly has the only copy of every shard.
             loses_states: durability != Durability::Nowhere && !has_disaster && percent(33),
@@ -88,15 +87,7 @@ impl Features {
             has_few_sessions: percent(50),
             has_repair: false,
         };
-        let has_repair = features.has_factor && !has_old_protocol && percent(25);
-        // The rules of a repair differ in version 7.
-        if !has_old_protocol && percent(if has_repair { 33 } else { 12 }) {
-            features.first_protocol = Some(match seed % 6 {
-                0 => 7,
-                3 => 8,
-                _ => 9,
-            });
-        }
+        let has_repair = features.has_factor && percent(25);
         if !has_repair {
             return features;
         }
@@ -119,8 +110,6 @@ impl Features {
         Self {
             has_factor: variant >= 2,
             has_repair: variant == 4,
-            // Format 2 has no repairs.
-            first_protocol: features.first_protocol.map(|version| version.max(7)),
             // Any node may end up with the only copy of a shard, so each needs a correct clock, intact
             // states and the same shards.
             has_wrong_clocks: false,
@@ -131,11 +120,6 @@ impl Features {
             has_few_sessions: false,
             ..features
         }
-    }
-
-    /// Returns whether the cluster starts with entries in format 2.
-    pub const fn has_old_format(&self) -> bool {
-        matches!(self.first_protocol, Some(6))
     }
 
     /// Returns whether the states on `node` are durable.
@@ -175,10 +159,7 @@ impl fmt::Display for Features {
             (self.has_zones, "zones"),
             (self.has_wrong_clocks, "wrong clocks"),
             (self.has_skew, "skew"),
-            (self.first_protocol == Some(6), "protocol 6"),
-            (self.first_protocol == Some(7), "protocol 7"),
-            (self.first_protocol == Some(8), "protocol 8"),
-            (self.first_protocol == Some(9), "protocol 9"),
+            (self.has_old_protocol, "protocol 9"),
             (self.has_disaster && !self.has_repair, "disaster"),
             (self.has_repair, "repair"),
             (self.loses_states, "lost states"),

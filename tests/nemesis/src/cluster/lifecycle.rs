@@ -170,7 +170,7 @@ impl Cluster {
     /// Returns whether all nodes use adaptive timing.
     pub fn is_adaptive(&self) -> bool {
         let mut states = self.states.values();
-        states.all(|state| state.preset() == Preset::Adaptive)
+        states.all(|state| state.preset == Preset::Adaptive)
     }
 
     /// Makes an unmanaged node join the cluster at its next start, and crashes it if it is running.

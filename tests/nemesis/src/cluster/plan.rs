@@ -136,8 +136,8 @@ pub struct Plan {
     pub uses_api: bool,
     /// The features of that crate that the nodes use. All are off unless `uses_api` is set.
     pub features: Features,
-    /// Whether nodes that use the manager directly switch to the newest protocol version, and
-    /// therefore record operations. The `quicraft` crate always does.
+    /// Whether nodes that use the manager directly switch to the newest protocol version. The
+    /// `quicraft` crate always does.
     pub switches_protocol: bool,
     /// Whether the manager keeps its default intervals, instead of ones that suit a short run.
     pub has_defaults: bool,

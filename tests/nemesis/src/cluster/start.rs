@@ -65,7 +65,7 @@ impl Cluster {
     /// Returns the settings for the next start of a node.
     pub(super) fn node_config(&self, id: u64, socket: SocketOptions) -> NodeConfig {
         let state = &self.states[&id];
-        let mut manager = state.preset().manager();
+        let mut manager = state.preset.manager();
         manager.activates_releases = self.plan.uses_api || self.plan.switches_protocol;
         manager.balances_leaders = self.plan.uses_api;
         if !self.plan.has_defaults {
@@ -81,7 +81,7 @@ impl Cluster {
         NodeConfig {
             members: self.cluster_spec(id).members,
             dial: quicraft_transport::Dial::Eager,
-            transport: state.preset().transport(),
+            transport: state.preset.transport(),
             manager,
             versions: state.protocol.versions(),
             release: state.version.number(),
@@ -105,7 +105,9 @@ impl Cluster {
             preset: self.plan.preset,
             // An old node could not join once the cluster has switched.
             protocol: match self.plan.protocol {
-                Protocol::UpTo(_) if id > self.plan.nodes => Protocol::Current,
+                _ if id > self.plan.nodes && self.plan.features.has_old_protocol => {
+                    Protocol::Current
+                }
                 protocol => protocol,
             },
             managed: self.plan.managed || id > self.plan.nodes,
@@ -122,7 +124,7 @@ impl Cluster {
             opened: Opened::default(),
             meta_disk: storage.disk(META),
             storage,
-            raft: Arc::new(state.preset().raft()),
+            raft: Arc::new(state.preset.raft()),
             version: state.version,
             cannot_load: state.cannot_load,
             hides_committed: self.rng.random_ratio(3, 4),

@@ -31,10 +31,8 @@ pub enum Protocol {
     /// All versions that this build supports.
     #[default]
     Current,
-    /// All versions up to this one.
-    UpTo(u16),
-    /// Only the oldest version that this build supports.
-    Oldest,
+    /// Only the version of the previous release.
+    Previous,
 }
 
 impl Protocol {
@@ -42,8 +40,7 @@ impl Protocol {
         let spoken = Versions::SPOKEN;
         match self {
             Self::Current => spoken,
-            Self::UpTo(max) => Versions::new(spoken.min(), max).unwrap_or(spoken),
-            Self::Oldest => Versions::new(spoken.min(), spoken.min()).unwrap_or(spoken),
+            Self::Previous => Versions::new(spoken.min(), spoken.min()).unwrap_or(spoken),
         }
     }
 }
@@ -100,17 +97,6 @@ pub(super) struct NodeState {
     pub(super) protocol: Protocol,
     /// Whether the node joins the managed cluster at its next start.
     pub(super) managed: bool,
-}
-
-impl NodeState {
-    /// Returns the timeouts for the next start. Releases with the oldest protocol version have no
-    /// adaptive timing.
-    pub(super) fn preset(&self) -> Preset {
-        match (self.preset, self.protocol) {
-            (Preset::Adaptive, Protocol::Oldest) => Preset::Fast,
-            (preset, _) => preset,
-        }
-    }
 }
 
 /// Makes the next incarnation in `to` acceptable to peers that have admitted the one in `from`: it

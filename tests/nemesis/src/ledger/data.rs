@@ -175,10 +175,10 @@ impl Ledger {
 
     pub(super) fn upgrade(&mut self, releases: RangeInclusive<u64>, context: &Context) {
         let (oracle, time) = (Oracle::get(), context.time());
-        self.history.record_switch(context);
+        self.history.record(context, None);
         let is_observed = self.observed == Some((context.index(), time));
         oracle.check(
-            is_observed || oracle.has_old_format,
+            is_observed,
             "an upgrade has not observed its context",
             context,
         );
@@ -222,7 +222,7 @@ impl Ledger {
             }
             Action::Ballast(_) => Outcome::Unchanged,
         };
-        let is_larger = version == Version::Two && !oracle.has_old_format;
+        let is_larger = version == Version::Two;
         let served_by = is_larger.then(|| "a node that runs release 2".to_owned());
         Response { outcome, served_by }
     }

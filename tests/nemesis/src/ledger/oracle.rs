@@ -18,10 +18,6 @@ use crate::cluster::{Features, WallClocks};
 /// microsecond for each command.
 const LEAD_MAX: Duration = Duration::from_millis(11);
 
-/// The limit on how far the time jumps at a failover in format 2. The former leader's estimate may have
-/// lagged by the delay of its slowest path, which the new leader makes up at once.
-const OLD_JUMP_MAX: Duration = Duration::from_secs(1);
-
 thread_local! {
     /// A state in memory is created without arguments, so it cannot be given the oracle. A whole
     /// simulation runs on one thread.
@@ -43,8 +39,6 @@ pub struct Oracle {
     pub(super) clocks: WallClocks,
     /// How long request IDs are remembered.
     pub(super) retention: Duration,
-    /// Whether the cluster starts with entries in format 2, which keep fewer promises.
-    pub(super) has_old_format: bool,
     /// Whether the cluster starts before format 4, so that commands may overtake a backlog of timers.
     pub(super) has_old_protocol: bool,
     problems: Arc<Mutex<Vec<String>>>,
@@ -62,8 +56,7 @@ impl Oracle {
         ORACLE.set(Some(Rc::new(Self {
             clocks,
             retention: features.request_limits().0,
-            has_old_format: features.has_old_format(),
-            has_old_protocol: features.first_protocol.is_some(),
+            has_old_protocol: features.has_old_protocol,
             problems,
             seeds: RefCell::default(),
             allows_forks: Cell::new(false),
@@ -109,13 +102,6 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Records a release switch, which is an event of its own only in format 3.
-    pub(super) fn record_switch(&mut self, context: &Context) {
-        if !Oracle::get().has_old_format {
-            self.record(context, None);
-        }
-    }
-
     /// Records and checks an event. A command has the true time at which it was `sent`.
     pub(super) fn record(&mut self, context: &Context, sent: Option<SystemTime>) {
         let (oracle, time, token) = (Oracle::get(), context.time(), context.fencing_token());
@@ -138,12 +124,7 @@ impl History {
             let (sent, got) = self.strictest?;
             Some(got + now.duration_since(sent).unwrap_or_default().mul_f64(1.01))
         };
-        let jump = if oracle.has_old_format {
-            OLD_JUMP_MAX
-        } else {
-            Duration::ZERO
-        };
-        let slack = LEAD_MAX + oracle.clocks.wander() + jump;
+        let slack = LEAD_MAX + oracle.clocks.wander();
         let early = allowed_at(oracle.clocks.now()).and_then(|it| time.duration_since(it).ok());
         if let Some(early) = early.filter(|&it| it > slack) {
             let problem = format!("a lease would end {} ms early", early.as_millis());

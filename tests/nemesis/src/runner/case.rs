@@ -75,16 +75,13 @@ impl Case {
     fn simulation(self) -> Simulation {
         let Self { seed, spec, .. } = self;
         let mut plan = Plan::new(seed, spec.nodes, spec.groups);
-        if spec.kind.starts_on_oldest_protocol() {
-            plan.protocol = Protocol::Oldest;
+        if spec.kind.starts_on_previous_protocol() || spec.features.has_old_protocol {
+            plan.protocol = Protocol::Previous;
         }
         plan.managed = !spec.kind.starts_unmanaged(seed);
         if spec.kind == Kind::Losses {
             // A running node finds a damaged entry only if it reads that entry from the disk.
             plan.log.cache_bytes = 2 << 10;
-        }
-        if let Some(version) = spec.features.first_protocol {
-            plan.protocol = Protocol::UpTo(version);
         }
         plan.uses_api = spec.kind.uses_api();
         plan.features = spec.features;

@@ -59,9 +59,6 @@ pub(super) async fn check(
         } else if majority.is_outvoted(&injector.cluster, round == began) {
             return None;
         } else if began.elapsed() > SERVE_TIMEOUT + slow_syncs {
-            if majority.relies_on_unlisted_node(&injector.cluster) {
-                return None;
-            }
             let (nodes, problems) = (&majority.nodes, problems.join("; "));
             observer.violate(format_args!(
                 "the healthy nodes {nodes:?} do not serve during {outage:?}: {problems}"

@@ -456,7 +456,7 @@ async fn make_mistake(
 ) -> Result<(), Violated> {
     // Only replicas that run the same release are compared, and only they switch their protocol.
     let features = injector.cluster.plan().features;
-    if features.has_releases && (mistake.damage.is_some() || features.first_protocol.is_some()) {
+    if features.has_releases && (mistake.damage.is_some() || features.has_old_protocol) {
         injector.finish_upgrade();
     }
     injector.finish_protocol_upgrade();

@@ -29,7 +29,7 @@ pub enum Kind {
     Restarts,
     /// Nodes switch application releases and restart at other addresses.
     Upgrades,
-    /// Nodes start with only the oldest supported protocol version and are upgraded one by one.
+    /// Nodes start with only the previous protocol version and are upgraded one by one.
     Protocols,
     /// Like `Protocols`, but some nodes are rolled back.
     Rollbacks,
@@ -108,7 +108,7 @@ impl Kind {
         matches!(self, Self::Losses | Self::Restores)
     }
 
-    /// Returns whether a run on the manager records its operations. That activates the application's
+    /// Returns whether a run on the manager switches to the newest protocol. That activates the application's
     /// release too, so runs that roll it back do not.
     pub const fn switches_protocol(self, seed: u64) -> bool {
         (matches!(self, Self::Moves) || self.damages_disks()) && round(seed) % 5 < 3
@@ -119,13 +119,13 @@ impl Kind {
         matches!(self, Self::Takeovers) || (self.damages_disks() && round(seed) % 3 == 1)
     }
 
-    /// Returns whether all nodes start with only the oldest supported protocol version.
-    pub const fn starts_on_oldest_protocol(self) -> bool {
+    /// Returns whether all nodes start with only the previous protocol version.
+    pub const fn starts_on_previous_protocol(self) -> bool {
         matches!(self, Self::Protocols | Self::Rollbacks)
     }
 
-    /// Returns whether one node is never upgraded in the run for `seed`. A node that is stuck on an
-    /// entry that it cannot decode would otherwise recover at its upgrade, which hides the bug.
+    /// Returns whether one node is never upgraded in the run for `seed`. A node that is stuck on a
+    /// message that it cannot decode would otherwise recover at its upgrade, which hides the bug.
     pub(super) const fn keeps_an_old_node(self, seed: u64) -> bool {
         matches!(self, Self::Protocols) && round(seed) % 3 != 1
     }

@@ -308,8 +308,8 @@ fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
         samples
     };
     let append = "0f000000030101010201fb2c01010201fb2b01\
-                  090000000301fb2d0101026162\
-                  070000000301fb2e010100";
+                  0b00000002050301fb2d0100a26162\
+                  0900000002050301fb2e0100a0";
     // The entry from `openraft_010/wire/golden_table.rs`, with a byte string as its payload.
     let named_head = "0b0000000301010103010401030104";
     let named = format!(
@@ -317,31 +317,24 @@ fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
          82a66c6f675f696482a96c65616465725f696482a47465726d03a76e6f64655f696401a5696e64657805a770\
          61796c6f616481a64e6f726d616cc4026162"
     );
+    // The tag 1 selects the encoding without field names, which keeps these values short.
     let membership = "01020102020103613a310203623a32";
-    let head = format!("0301010103010901010100{membership}fbe803");
-    let membership = format!("0500000003010100001300000003010002{membership}");
-    let no_node = "050000000301010000080000000301000201010100";
+    let head = format!("010301010103010901010100{membership}fbe803");
+    let membership = format!("050000000301010000140000000103010002{membership}");
+    let no_node = "05000000030101000009000000010301000201010100";
     let cut = &append[..append.len() - 2];
     let hash = "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85";
     vec![
         (
             "append",
             of(
-                &[append, "050000000301010000", &membership],
+                &[append, "050000000301010000", &membership, &named],
                 &[
                     cut,
                     "050000000301000000",
                     "ffffffff030101",
                     "05000000030101000000",
                     no_node,
-                ],
-            ),
-        ),
-        (
-            "append_named",
-            of(
-                &[&named],
-                &[
                     &named[..named.len() - 2],
                     // Excessive nesting, and an array length without its elements.
                     &format!("{named_head}c900000000{}", "91".repeat(200)),
@@ -388,7 +381,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
                 &[
                     &head,
                     &format!("{head}fbe903"),
-                    &format!("02{}00", &head[2..]),
+                    &format!("0102{}00", &head[4..]),
                 ],
             ),
         ),

@@ -97,7 +97,7 @@ async fn accepts(release: &'static Release) {
     }
 }
 
-/// Protocol rules V1, V2, V3: the versions that the peer announces decide the outcome, and unknown
+/// Protocol rules V1, V2, V3, V5: the versions that the peer announces decide the outcome, and unknown
 /// trailing bytes are ignored.
 #[tokio::test(start_paused = true)]
 async fn another_release_that_dials_is_served_or_refused() {
@@ -153,10 +153,10 @@ async fn answered(recv: &mut RecvStream, sent: &str, expected: &str) {
     assert!(alike, "to {sent}:\n{answer} is not\n{expected}");
 }
 
-/// A replayed version 3 node is served on every lane, with the exact bytes that it expects.
+/// A replayed version 9 node is served on every lane, with the exact bytes that it expects.
 /// Protocol rule V1: byte for byte.
 #[tokio::test(start_paused = true)]
-async fn recorded_version_3_node_is_served_on_every_lane() {
+async fn recorded_version_9_node_is_served_on_every_lane() {
     let spec = SimSpec {
         persisted: false,
         ..SimSpec::new(2, 0, LIMIT / 3_000)
@@ -166,25 +166,20 @@ async fn recorded_version_3_node_is_served_on_every_lane() {
     let node = Stranger::new(&cluster.switch, address(99), &cluster.credentials(2));
     let release = RELEASES
         .iter()
-        .find(|release| release.what == "version 3 alone");
+        .find(|release| release.what == "versions 3 to 9");
     let hello = bytes(release.expect("recorded").hello);
     let (connection, mut send, mut recv) = node.say(address(1), &hello).await;
-    // H4: version 3 knows 97 bytes of fields, and skips the 15 that follow.
-    let welcome = read(&mut recv, 8 + 97 + 15).await;
-    assert_eq!(hex(&welcome[..10]), "5143465402000070".to_owned() + "0003");
-    assert_eq!(
-        welcome[94..105],
-        *b"sim.example",
-        "the last field that it knows"
-    );
+    // H4: the fields end after the request limit, without the ages of version 10.
+    let welcome = read(&mut recv, 8 + 112).await;
+    assert_eq!(hex(&welcome[..10]), "5143465402000070".to_owned() + "0009");
+    assert_eq!(welcome[94..105], *b"sim.example", "the name of the cluster");
     send.write_all(&confirm(1)).await.unwrap();
     for (sent, expected) in CONTROL {
         send.write_all(&bytes(sent)).await.unwrap();
         answered(&mut recv, sent, expected).await;
     }
-    // Protocol rule V5: the peer counts as release 0.
     let peer = cluster.node(1).link(2);
-    assert_eq!((peer.version, peer.release), (Some(3), Some(0)));
+    assert_eq!((peer.version, peer.release), (Some(9), Some(7)));
     for (sent, ends, expected) in STREAMS {
         let (mut send, mut recv) = connection.open_bi().await.unwrap();
         send.write_all(&bytes(sent)).await.unwrap();

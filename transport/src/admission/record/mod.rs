@@ -143,12 +143,6 @@ impl PeerRecord {
         self.epoch
     }
 
-    /// Former name of [`PeerRecord::epoch`].
-    #[deprecated(since = "0.1.5", note = "renamed to `epoch`")]
-    pub const fn epoch_max(&self) -> u64 {
-        self.epoch
-    }
-
     /// Decides whether to admit a new connection. This does not modify the record, except to mark a
     /// probe as started if the verdict asks for a probe.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {

@@ -14,6 +14,7 @@ use super::unadmitted::{HandshakeStart, Unadmitted};
 use crate::admission::{Hellos, Knock, Places, Reception};
 use crate::close::CloseCode;
 use crate::event::Event;
+use crate::limits::{HANDSHAKE_LIMIT, HELLOS_PENDING_MAX, HELLOS_PER_NODE_MAX};
 use crate::link::node::LocalNode;
 use crate::link::quic::ending::describe;
 use crate::lock::lock;
@@ -21,7 +22,10 @@ use crate::lock::lock;
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
     let slots = Arc::new(Mutex::new(Places::new(local.config.places())));
-    let hellos = Arc::new(Mutex::new(local.config.hellos()));
+    let hellos = Arc::new(Mutex::new(Hellos::new(
+        HELLOS_PENDING_MAX,
+        HELLOS_PER_NODE_MAX,
+    )));
     let Some(endpoint) = local.endpoint() else {
         return;
     };
@@ -104,7 +108,7 @@ async fn shake_hands(
 ) -> Result<(), HandshakeFailure> {
     let started = HandshakeStart::now(local);
     let address = incoming.remote_address();
-    let limit = local.config.tls_limit();
+    let limit = HANDSHAKE_LIMIT;
     let note = RefusalNote::for_address(address);
 
     let server = local

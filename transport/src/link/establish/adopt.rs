@@ -15,7 +15,7 @@ use crate::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, ConnectionState, Ending,
 };
 use crate::event::Event;
-use crate::frame::{Introduction, has_parts};
+use crate::frame::Introduction;
 use crate::link::connection::{Connection, HandshakeResult};
 use crate::link::evict::certificates::{TrustMark, recheck, trust_mark};
 use crate::link::io::call_queue::LINK_ENDED;
@@ -60,13 +60,9 @@ pub(crate) fn adopt(
     let frame_bytes_max = config
         .frame_bytes_max
         .min(introduction.frame_bytes_max as usize);
-    let parts_bytes_max = if has_parts(screened.version) {
-        config
-            .request_bytes_max()
-            .min(introduction.request_bytes_max as usize)
-    } else {
-        0
-    };
+    let parts_bytes_max = config
+        .request_bytes_max()
+        .min(introduction.request_bytes_max as usize);
     let handshake = HandshakeResult {
         node: screened.proven,
         version: screened.version,
@@ -114,8 +110,7 @@ pub(crate) fn adopt(
     });
     // From here on, `watch_end` cleans up the connection even if the handshake fails.
     local.spawn(watch_end(Arc::clone(&link), end_calls));
-    open_windows(&link.quic, dialled, screened.version);
-    local.meet_version(peer.id(), screened.version);
+    open_windows(&link.quic, dialled);
     local.remember_incarnation(introduction);
     peer.act(actions);
 

@@ -18,7 +18,7 @@ use crate::admission::{ConnectionId, Learned};
 use crate::close::CloseCode;
 use crate::connection_state::{ConnectionEvent, ConnectionState, DialEnd};
 use crate::event::Event;
-use crate::limits::{DIAL_TARGETS_MAX, PROBE_LIMIT_MAX};
+use crate::limits::{DIAL_TARGETS_MAX, HELLO_LIMIT, PROBE_LIMIT_MAX};
 use crate::link::establish::failure::{AddressError, HandshakeFailure};
 use crate::link::establish::handshake::dial_side;
 use crate::link::establish::unadmitted::{HandshakeStart, Unadmitted};
@@ -208,7 +208,7 @@ async fn dial_one(
     };
     // Each message has its own timeout. This overall timeout allows for all three messages, plus
     // one liveness probe by each side.
-    let limit = local.config.message_limit() * 3 + PROBE_LIMIT_MAX * 2;
+    let limit = HELLO_LIMIT * 3 + PROBE_LIMIT_MAX * 2;
     match timeout(limit, handshake).await {
         Ok(result) => result,
         Err(_) => {

@@ -24,7 +24,7 @@ use crate::frame::{
     CONTROL_PRIORITY, Confirm, HANDSHAKE_PREFIX_BYTES, HandshakeError, HandshakeMessage, Hello,
     Introduction, Welcome, handshake_length, has_ages,
 };
-use crate::limits::PROBE_LIMIT_MAX;
+use crate::limits::{HELLO_LIMIT, PROBE_LIMIT_MAX};
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 use crate::lock::lock;
@@ -85,7 +85,7 @@ async fn dial_messages(
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
     let quic = unadmitted.quic.clone();
-    let stream = held.insert(MessageStream::new(local, &quic, quic.open_bi()).await?);
+    let stream = held.insert(MessageStream::new(&quic, quic.open_bi()).await?);
 
     let hello = Hello {
         version_min: local.versions.min(),
@@ -108,11 +108,11 @@ async fn dial_messages(
     let theirs = &welcome.introduction;
     let versions = (welcome.version, welcome.version);
     let screened = unadmitted.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
-    local.check_before_probe(theirs, screened.version)?;
+    local.check_before_probe(theirs)?;
     let dialled = true;
     let candidate = candidate(local, theirs, generation, dialled);
     probe::check_admission(peer, &candidate).await?;
-    local.check_lineage(theirs, screened.version)?;
+    local.check_lineage(theirs)?;
 
     // Protocol rule H6: the dialer adopts the connection on `Welcome`, the acceptor on `Confirm`.
     let adopted = adopt(peer, unadmitted, screened, candidate, theirs, dialled)?;
@@ -162,7 +162,7 @@ async fn accept_messages(
     held: &mut Option<MessageStream>,
 ) -> Result<(), HandshakeFailure> {
     let quic = unadmitted.quic.clone();
-    let stream = held.insert(MessageStream::new(local, &quic, quic.accept_bi()).await?);
+    let stream = held.insert(MessageStream::new(&quic, quic.accept_bi()).await?);
     let hello = stream
         .read(HandshakeMessage::Hello, Hello::decode, Duration::ZERO)
         .await?;
@@ -181,7 +181,7 @@ async fn accept_messages(
             return Err(refusal.into());
         }
     };
-    local.check_before_probe(theirs, screened.version)?;
+    local.check_before_probe(theirs)?;
 
     let peer = local.peer(screened.proven.node());
     let generation = theirs.generation;
@@ -201,7 +201,7 @@ async fn accept_messages(
         // If the new connection closes, cancel the probe that it caused.
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }
-    local.check_lineage(theirs, screened.version)?;
+    local.check_lineage(theirs)?;
 
     let welcome = Welcome {
         // Protocol rule V3: the highest version that both sides support.
@@ -266,23 +266,19 @@ fn close_refused(
 }
 
 /// The QUIC stream that carries the handshake messages. After the handshake, the same stream
-/// carries the Control lane.
+/// carries the Control lane. Protocol rule H5: each message has [`HELLO_LIMIT`] to be sent or received.
 struct MessageStream {
     quic: quinn::Connection,
     send: SendStream,
     recv: RecvStream,
-    /// Protocol rule H5: the timeout for sending or receiving each handshake message.
-    limit: Duration,
 }
 
 impl MessageStream {
     async fn new(
-        local: &LocalNode,
         quic: &quinn::Connection,
         opened: impl Future<Output = Result<(SendStream, RecvStream), ConnectionError>>,
     ) -> Result<Self, HandshakeFailure> {
-        let limit = local.config.message_limit();
-        let (send, recv) = match timeout(limit, opened).await {
+        let (send, recv) = match timeout(HELLO_LIMIT, opened).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(HandshakeFailure::ended(&error)),
             Err(_) => {
@@ -296,12 +292,11 @@ impl MessageStream {
             quic: quic.clone(),
             send,
             recv,
-            limit,
         })
     }
 
     async fn write(&mut self, message: BytesMut) -> Result<(), HandshakeFailure> {
-        match timeout(self.limit, self.send.write_all(&message)).await {
+        match timeout(HELLO_LIMIT, self.send.write_all(&message)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(HandshakeFailure::broken(&self.quic, &error)),
             Err(_) => Err(refusal(
@@ -328,7 +323,7 @@ impl MessageStream {
             Ok(decode(&fields)?)
         };
 
-        match timeout(self.limit + extra_time, reading).await {
+        match timeout(HELLO_LIMIT + extra_time, reading).await {
             Ok(result) => result,
             Err(_) => Err(refusal(
                 CloseCode::HelloTimeout,

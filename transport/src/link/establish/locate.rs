@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::dial::connect;
 use crate::PeerAddress;
 use crate::close::CloseCode;
+use crate::limits::HANDSHAKE_LIMIT;
 use crate::link::lookups::look_up;
 use crate::link::peer_state::Peer;
 use crate::link::quic::config::peer_certificate;
@@ -74,7 +75,7 @@ impl Peer {
 
         let note = RefusalNote::for_address(target);
         let connecting = connect(self, &local.endpoint()?, target, &note).ok()?;
-        let Ok(Ok(quic)) = timeout(local.config.tls_limit(), connecting).await else {
+        let Ok(Ok(quic)) = timeout(HANDSHAKE_LIMIT, connecting).await else {
             return None;
         };
 

@@ -36,7 +36,6 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
         }
 
         local.report_lowest_release();
-        local.update_lowest_version();
         if changes.changed().await.is_err() {
             return;
         }

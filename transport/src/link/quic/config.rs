@@ -20,7 +20,6 @@ use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerCo
 use quinn::rustls::pki_types::CertificateDer;
 
 use crate::config::{Congestion, TransportConfig};
-use crate::frame::has_large_window;
 use crate::incarnation::Incarnation;
 use crate::limits::{
     LINK_WINDOW_BYTES, LINK_WINDOW_BYTES_MAX, RESET_INTERVAL, STREAM_WINDOW_BYTES,
@@ -56,16 +55,11 @@ pub(crate) fn peer_certificate(
 }
 
 /// Raises the stream and window limits once the peer is authenticated.
-pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool, version: u16) {
+pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool) {
     // Protocol rule T5: the limits for an authenticated peer.
     grant_streams(quic, dialled, STREAMS_GRANTED_FIRST);
-    let window = if has_large_window(version) {
-        LINK_WINDOW_BYTES_MAX
-    } else {
-        LINK_WINDOW_BYTES
-    };
-    quic.set_receive_window(varint(window));
-    quic.set_send_window(window as u64);
+    quic.set_receive_window(varint(LINK_WINDOW_BYTES_MAX));
+    quic.set_send_window(LINK_WINDOW_BYTES_MAX as u64);
 }
 
 /// Sets the number of streams that an authenticated peer may have open. The Control stream, which
@@ -165,8 +159,7 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
     transport.ack_frequency_config(Some(acknowledging));
 
     match config.congestion {
-        #[expect(deprecated, reason = "the former name must keep working")]
-        Congestion::Adaptive | Congestion::Cubic => {
+        Congestion::Adaptive => {
             let initial_window = config.initial_window_bytes;
             transport.congestion_controller_factory(Arc::new(AdaptiveFactory { initial_window }));
         }

@@ -1,20 +1,10 @@
 //! Tracks the append frames that are waiting for a response.
-//!
-//! A response must not confirm a read that began after the request was sent. openraft
-//! 0.10.0-alpha.37 can break this rule. Suppose that a frame with entries is followed by a commit
-//! update, which is a request without entries. Both end at the same log ID, so that version
-//! attributes the first response to the commit update and uses the later send time.
-//!
-//! On the alpha, only the response to the commit update is therefore passed to openraft. This holds
-//! however soon the update followed, so the safety of a read depends on no timeout. openraft 0.10.2
-//! uses the earliest send time for each log ID, and receives every response.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use openraft::RaftTypeConfig;
-use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
 
 use crate::lock::lock;
@@ -28,11 +18,6 @@ pub(super) struct SentFrame<C: RaftTypeConfig> {
     /// Whether this is the last of the frames into which an openraft request was split. Only the
     /// acknowledgement of the last frame is passed to openraft.
     pub(super) closes: bool,
-    /// Whether openraft has created a commit update (a request without entries) that ends at the
-    /// same log ID since this frame was sent. openraft would attribute this frame's response to that
-    /// update, and wrongly confirm every read that began before the update. The response must
-    /// therefore be withheld.
-    pub(super) is_superseded: bool,
 }
 
 impl<C: RaftTypeConfig> SentFrame<C> {
@@ -61,29 +46,11 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }))
     }
 
-    /// Marks the frames in flight that end at the same log ID as `request` as superseded. Does
-    /// nothing if `request` has entries.
-    ///
-    /// Call this as soon as openraft has created the request.
-    pub(super) fn mark_superseded(&self, request: &AppendEntriesRequest<C>) {
-        if !request.entries.is_empty() {
-            return;
-        }
-        let mut state = self.lock();
-        for frame in state.frames.iter_mut().rev() {
-            if frame.last != request.prev_log_id {
-                break;
-            }
-            frame.is_superseded = true;
-        }
-    }
-
     pub(super) fn push(&self, frame: &AppendFrame<C>) {
         let sent = SentFrame {
             prev: frame.prev.clone(),
             last: frame.last.clone(),
             closes: frame.closes,
-            is_superseded: false,
         };
         self.lock().frames.push_back(sent);
     }

@@ -28,7 +28,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::type_config::alias::LogIdOf;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::time::timeout;
@@ -36,7 +36,6 @@ use tokio::time::timeout;
 use self::gathering::let_writers_run;
 use self::in_flight::InFlight;
 use self::pacing::Pacing;
-use super::compat::AppendOutcome;
 use super::errors::{is_outage, rpc_error};
 use super::wire::{AppendReply, AppendSplitter};
 use crate::CallError;
@@ -44,7 +43,7 @@ use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::client::{Ends, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
-use crate::raft_common::host_value::{ValueForm, Verified};
+use crate::raft_common::host_value::Verified;
 use crate::raft_common::wire::{FrameLimits, UnsendableEntry, WireError};
 use crate::raft_limits::APPEND_HOLD_LIMIT;
 
@@ -86,7 +85,7 @@ impl ReplyReceiver for AppendStreamReceiver {
 }
 
 /// The result of an append request, as yielded by the response stream that openraft reads.
-pub(crate) type AppendResult<C> = Result<AppendOutcome<C>, RPCError<C>>;
+pub(crate) type StreamItem<C> = Result<AppendResult<C>, RPCError<C>>;
 
 /// The settings and shared state of an append session.
 pub(crate) struct AppendContext<I> {
@@ -95,9 +94,6 @@ pub(crate) struct AppendContext<I> {
     /// Returns the peer's frame limits. Called for each request, because the limits are known only
     /// once there is a link.
     pub(crate) limits: Box<dyn Fn() -> FrameLimits + Send + Sync>,
-    /// The format in which entries are encoded. It must match the method number with which the
-    /// append stream was opened.
-    pub(crate) form: ValueForm,
     /// The entries whose encoding has been verified. The streams to all followers share this.
     pub(crate) verified: Arc<Verified>,
     /// Called with any entry that the peer cannot accept.
@@ -105,9 +101,6 @@ pub(crate) struct AppendContext<I> {
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
     /// stream to the next.
     pub(crate) outage: Outage,
-    /// Whether openraft gives a response the send time of the latest request that ends at the same
-    /// log ID, as 0.10.0-alpha.37 does. See [`in_flight`].
-    pub(crate) misdates_responses: bool,
 }
 
 /// Sends the requests from `input` over an append stream, and returns a stream of the
@@ -134,7 +127,7 @@ pub(crate) fn pipeline<C, In, Tx, Rx>(
     receiver: Rx,
     log: Option<OwnLog<C>>,
     context: AppendContext<C::NodeId>,
-) -> BoxStream<'static, AppendResult<C>>
+) -> BoxStream<'static, StreamItem<C>>
 where
     C: RaftTypeConfig,
     In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
@@ -194,9 +187,6 @@ where
             }
         };
 
-        if context.misdates_responses {
-            in_flight.mark_superseded(&request);
-        }
         if let Some(pacing) = &mut pacing {
             let is_needless = in_flight.is_empty() && pacing.is_needless(&request, route.target);
             pacing.record(&request);
@@ -222,11 +212,6 @@ where
         }
 
         let limits = (context.limits)();
-        if limits.encoder.form() != context.form {
-            // The peer reconnected with a different protocol version, which needs a session with
-            // another method.
-            return Err(RaftCallError::SessionEnded(route).into());
-        }
 
         let first_index = request.prev_log_id.next_index();
         let entry_count = request.entries.len();
@@ -304,13 +289,13 @@ struct Pipeline<C: RaftTypeConfig, Rx> {
     unreported: Option<Option<LogIdOf<C>>>,
     /// A rejection (a conflict or a higher vote) that arrived together with acknowledgements. It is
     /// kept here until those acknowledgements have been reported to openraft.
-    rejection: Option<AppendResult<C>>,
+    rejection: Option<StreamItem<C>>,
     /// The error with which the session ends.
     failure: Option<CallFailure>,
 }
 
 impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
-    async fn next(&mut self) -> Option<AppendResult<C>> {
+    async fn next(&mut self) -> Option<StreamItem<C>> {
         while let Some(receiver) = &mut self.receiver {
             if self.writer.is_none() && self.in_flight.is_empty() {
                 // Every request has been answered, so there is no need to wait for the peer to end
@@ -371,7 +356,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     ///
     /// Skipping the earlier acknowledgements saves work, because each acknowledgement causes two
     /// notifications and a metrics update in openraft's core.
-    fn skip_to_latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
+    fn skip_to_latest(&mut self, mut item: StreamItem<C>) -> StreamItem<C> {
         while !self.in_flight.is_empty()
             && let Some(receiver) = &mut self.receiver
             && let Some(reply) = receiver.next().now_or_never()
@@ -392,7 +377,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     }
 
     /// Ends the session with `item` as the final result.
-    fn finish(&mut self, item: AppendOutcome<C>) -> Option<AppendResult<C>> {
+    fn finish(&mut self, item: AppendResult<C>) -> Option<StreamItem<C>> {
         self.close();
         self.unreported = None;
         self.failure = None;
@@ -401,7 +386,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
 
     /// Ends the append stream and stores `failure`. openraft receives the error later, after any
     /// pending acknowledgement. Always returns `None`.
-    fn fail(&mut self, failure: impl Into<CallFailure>) -> Option<AppendResult<C>> {
+    fn fail(&mut self, failure: impl Into<CallFailure>) -> Option<StreamItem<C>> {
         self.close();
         self.failure = Some(failure.into());
         None
@@ -409,7 +394,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
 
     /// Validates a response and converts it to an item for openraft. Returns `None` if there is
     /// nothing to report yet, for example in the middle of a split request.
-    fn handle_reply(&mut self, reply: Option<Result<Bytes, CallError>>) -> Option<AppendResult<C>> {
+    fn handle_reply(&mut self, reply: Option<Result<Bytes, CallError>>) -> Option<StreamItem<C>> {
         let route = self.context.ends.route;
         let bytes = match reply {
             Some(Ok(bytes)) => {
@@ -454,9 +439,6 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         }
         if !frame.closes {
             self.unreported = Some(matched);
-            return None;
-        }
-        if frame.is_superseded {
             return None;
         }
         self.unreported = None;

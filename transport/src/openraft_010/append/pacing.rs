@@ -3,8 +3,7 @@
 //! openraft creates a commit update (a request without entries) if it is asked while only the
 //! commit index has changed. There are two reasons not to ask at such a moment:
 //!
-//! - While entries are in flight and uncommitted, another update has to follow anyway. On
-//!   openraft's alpha, the update would also [delay their commit](super::in_flight) by a round trip.
+//! - While entries are in flight and uncommitted, another update has to follow anyway.
 //! - A commit update costs almost as much as a request with entries. A follower under load can let
 //!   the commit index wait for the next entries.
 //!

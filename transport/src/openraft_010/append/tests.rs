@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use openraft::metrics::RaftDataMetrics;
+use openraft::raft::AppendError;
 use openraft::type_config::TypeConfigExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::openraft_010::compat;
 use crate::openraft_010::testing::{
     GROUP, TestConfig, WIDE, entry, leader_vote, limits, log_id, played_session,
 };
 use crate::openraft_010::wire::decode_append;
 use crate::raft_common::errors::Route;
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::EntryDecoder;
 use crate::raft_common::wire::OversizedEntry;
 use crate::{NodeId, Refusal, RefusalCode};
 
@@ -74,7 +74,7 @@ struct Played {
     requests: mpsc::Sender<Request>,
     frames: mpsc::Receiver<Bytes>,
     replies: Option<mpsc::Sender<Result<Bytes, Refusal>>>,
-    output: BoxStream<'static, AppendResult<TestConfig>>,
+    output: BoxStream<'static, StreamItem<TestConfig>>,
     unsendable: Arc<Mutex<Vec<UnsendableEntry>>>,
     outage: Outage,
     dropped: Dropped,
@@ -97,12 +97,10 @@ impl Played {
         let context = AppendContext {
             ends: ROUTE.into(),
             limits: Box::new(move || limits),
-            form: limits.encoder.form(),
             verified: Arc::default(),
             on_unsendable: Arc::new(on_unsendable),
             // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
-            misdates_responses: true,
         };
         let outage = context.outage.clone();
         let dropped = Dropped::default();
@@ -129,7 +127,7 @@ impl Played {
     ///
     /// The pipeline yields between requests, and up to 64 requests can be queued. This function
     /// therefore polls many more than 64 times before it gives up.
-    async fn poll(&mut self) -> Option<Option<AppendResult<TestConfig>>> {
+    async fn poll(&mut self) -> Option<Option<StreamItem<TestConfig>>> {
         for _ in 0..200 {
             let item = self.output.next().now_or_never();
             if item.is_some() {
@@ -161,7 +159,7 @@ impl Played {
         std::iter::from_fn(|| self.frames.try_recv().ok()).count()
     }
 
-    async fn next(&mut self) -> Option<AppendResult<TestConfig>> {
+    async fn next(&mut self) -> Option<StreamItem<TestConfig>> {
         timeout(Duration::from_secs(5), self.output.next())
             .await
             .unwrap()
@@ -180,15 +178,15 @@ fn matched(index: u64) -> Reply {
     Reply::Matched(Some(log_id(3, 1, index)))
 }
 
-fn acknowledged(item: Option<AppendResult<TestConfig>>) -> u64 {
+fn acknowledged(item: Option<StreamItem<TestConfig>>) -> u64 {
     item.unwrap().unwrap().unwrap().unwrap().index()
 }
 
-fn is_unreachable(item: Option<AppendResult<TestConfig>>) -> bool {
+fn is_unreachable(item: Option<StreamItem<TestConfig>>) -> bool {
     matches!(item, Some(Err(RPCError::Unreachable(_))))
 }
 
-fn is_network_error(item: Option<AppendResult<TestConfig>>) -> bool {
+fn is_network_error(item: Option<StreamItem<TestConfig>>) -> bool {
     matches!(item, Some(Err(RPCError::Network(_))))
 }
 
@@ -266,37 +264,12 @@ async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
     let conflict = played.next().await.unwrap().unwrap();
     assert_eq!(
         conflict,
-        Err(compat::conflict::<TestConfig>(log_id(3, 1, 3), None))
+        Err(AppendError::Conflict {
+            log_id: log_id(3, 1, 3),
+            hint: None
+        })
     );
     played.assert_over().await;
-}
-
-/// The response to an earlier request must not confirm a read that began after that request was
-/// sent. openraft would allow this, because it attributes a response to the latest request that
-/// ends at the same log ID. No interval between the two requests is short enough to be safe.
-#[tokio::test(start_paused = true)]
-async fn response_does_not_acknowledge_a_later_request() {
-    for committed in [None, Some(log_id(3, 1, 0))] {
-        let mut played = Played::wide();
-        played.ask(request(0, 1, 1)).await;
-        assert!(played.poll().await.is_none());
-        // A commit update, entries and another commit update are all sent before the first
-        // response.
-        for (from, to) in [(1, 1), (1, 2), (2, 2)] {
-            let mut request = request(from, to, 1);
-            request.leader_commit = committed;
-            played.ask(request).await;
-            assert!(played.poll().await.is_none());
-        }
-        assert_eq!(played.sent(), 4);
-
-        for index in [0, 1] {
-            played.reply(matched(index)).await;
-            assert!(played.poll().await.is_none());
-            played.reply(matched(index)).await;
-            assert_eq!(acknowledged(played.next().await), index);
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,7 +309,7 @@ async fn match_at_the_start_of_the_log_is_a_success() {
     assert_eq!(played.next().await.unwrap().unwrap(), Ok(None));
 }
 
-/// Returns a pipeline and a request that the pipeline must split. The request has four 106-byte
+/// Returns a pipeline and a request that the pipeline must split. The request has four 108-byte
 /// entries, and only two of them fit in a frame.
 fn split() -> (Played, Request) {
     (Played::start(64, limits(256, 1_000)), request(10, 14, 100))
@@ -350,7 +323,7 @@ async fn a_long_request_is_split_and_acknowledged_once() {
     assert!(played.poll().await.is_none());
     let mut indexes = Vec::new();
     while let Ok(frame) = played.frames.try_recv() {
-        let part = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
+        let part = decode_append::<TestConfig>(&frame, EntryDecoder::default()).unwrap();
         indexes.push((part.prev_log_id.unwrap().index(), part.entries.len()));
     }
     assert_eq!(indexes, [(9, 2), (11, 2)]);
@@ -396,7 +369,10 @@ async fn a_conflict_ends_the_session() {
         let item = played.next().await.unwrap().unwrap();
         assert_eq!(
             item,
-            Err(compat::conflict::<TestConfig>(log_id(3, 1, conflict), None))
+            Err(AppendError::Conflict {
+                log_id: log_id(3, 1, conflict),
+                hint: None
+            })
         );
         played.assert_over().await;
     }
@@ -408,10 +384,7 @@ async fn a_higher_vote_ends_the_session() {
     played.ask(request(10, 14, 1)).await;
     played.reply(Reply::HigherVote(leader_vote(4, 2))).await;
     let item = played.next().await.unwrap().unwrap();
-    assert_eq!(
-        item,
-        Err(compat::higher_vote::<TestConfig>(leader_vote(4, 2)))
-    );
+    assert_eq!(item, Err(AppendError::HigherVote(leader_vote(4, 2))));
     played.assert_over().await;
 }
 
@@ -591,7 +564,7 @@ impl Away {
         outage: &Outage,
     ) -> (
         mpsc::Sender<Request>,
-        BoxStream<'static, AppendResult<TestConfig>>,
+        BoxStream<'static, StreamItem<TestConfig>>,
     ) {
         let (requests, mut input) = mpsc::channel(3);
         for index in 0..3 {
@@ -601,11 +574,9 @@ impl Away {
         let context = AppendContext {
             ends: ROUTE.into(),
             limits: Box::new(|| WIDE),
-            form: ValueForm::Positional,
             verified: Arc::default(),
             on_unsendable: Arc::new(|_| {}),
             outage: outage.clone(),
-            misdates_responses: true,
         };
         let output = pipeline(input, self.clone(), self.clone(), None, context);
         (requests, output)
@@ -683,7 +654,7 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     assert_eq!(acknowledged(played.next().await), 0);
     assert!(played.poll().await.is_none());
     let frame = played.frames.try_recv().unwrap();
-    let sent = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
+    let sent = decode_append::<TestConfig>(&frame, EntryDecoder::default()).unwrap();
     assert_eq!(sent.entries, [entry(3, 1, 1, "x")]);
     assert_eq!(played.sent(), 0, "nothing is sent after the entry");
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, Stream, StreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::{RaftService, stopped};
 use crate::limits::SESSION_REQUESTS_MAX;
-use crate::openraft_010::compat::outcome_of;
 use crate::openraft_010::sharing;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
@@ -93,12 +92,9 @@ where
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
         let service = Arc::new(self);
-        let version = context.version;
         let checker = Arc::clone(&service);
-        let dispatcher = Arc::clone(&service.dispatcher);
-        let refusal_context = context.clone();
 
-        let decoder = dispatcher.decoder(&context);
+        let decoder = service.dispatcher.decoder(&context);
         let decoded = Box::pin(requests.then(move |body| {
             offload::decode(body, move |body| {
                 sharing(body, |bytes| decode_append::<C>(bytes, decoder))
@@ -122,10 +118,9 @@ where
                 // Disable tokio's cooperative budget. When a task has used up its budget, tokio
                 // defers its futures and resumes them in a different order, so the requests would
                 // reach openraft out of order.
-                unconstrained(async move { service.append(request?, version).await })
+                unconstrained(async move { service.append(request?).await })
             })
-            .buffered(SESSION_REQUESTS_MAX)
-            .inspect_err(move |refusal| dispatcher.refusals.record(&refusal_context, refusal));
+            .buffered(SESSION_REQUESTS_MAX);
 
         let session = Session {
             replies: Some(replies),
@@ -152,19 +147,13 @@ where
         Ok(request)
     }
 
-    /// Passes a request to openraft, and returns the response for a leader on protocol `version`.
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<C>,
-        version: u16,
-    ) -> Result<AppendReply<C>, Refusal> {
-        let prev = request.prev_log_id.clone();
+    /// Passes a request to openraft, and returns the response for the leader.
+    async fn append(&self, request: AppendEntriesRequest<C>) -> Result<AppendReply<C>, Refusal> {
         let end = end_of(&request);
-        let has_entries = prev != end;
+        let has_entries = request.prev_log_id != end;
         let is_under_load = self.load.record(has_entries, Instant::now());
 
-        let response = self.raft.append_entries(request).await.map_err(stopped)?;
-        let outcome = outcome_of::<C>(response, prev, end.clone());
+        let outcome = self.raft.append_entries(request).await.map_err(stopped)?;
         // Treat a partial match as an error, because openraft accepts all entries or none, and the
         // next request starts where this request ends.
         if outcome.as_ref().is_ok_and(|matched| *matched < end) {
@@ -178,7 +167,7 @@ where
         } else {
             APPEND_COMMIT_WINDOW
         };
-        Ok(AppendReply::new(outcome, version).allowing(delay, version))
+        Ok(AppendReply::new(outcome).allowing(delay))
     }
 }
 

@@ -7,10 +7,8 @@
 //! Group membership is *not* checked, because a lagging follower must accept a leader that it does
 //! not know yet.
 
-mod alpha;
 mod append;
 mod guard;
-mod lease;
 mod load;
 mod restart;
 mod voting;
@@ -24,16 +22,15 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Raft, RaftTypeConfig};
 use tokio::io::AsyncRead;
 
-use self::lease::GrantedLease;
+use self::restart::LogCheck;
 use super::NodeState;
 use super::append::{Listing, Stopped};
-use super::compat::{outcome_of, split_hint};
 use super::wire::{
     HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
     decode_heartbeat, decode_vote, method,
@@ -41,7 +38,7 @@ use super::wire::{
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
 use crate::raft_common::node_ids::NodeIds;
-use crate::raft_common::openraft_version::{OpenraftVersion, form_of};
+use crate::raft_common::openraft_version::OpenraftVersion;
 use crate::raft_common::snapshot::{SnapshotIo, Spawn};
 use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
@@ -116,7 +113,7 @@ where
     S: SnapshotIo,
 {
     raft: Raft<C, SM>,
-    lease: GrantedLease,
+    log_check: LogCheck,
     dispatcher: Arc<Dispatcher<C, S>>,
     guard: Option<Arc<dyn RaftGuard<C>>>,
     /// Lets the group's outgoing append streams follow the log of `raft`.
@@ -197,7 +194,7 @@ where
         spawn: &Spawn,
     ) -> Self {
         Self {
-            lease: GrantedLease::renew(&raft, check, spawn),
+            log_check: LogCheck::spawn(check, spawn),
             raft,
             dispatcher: Arc::new(dispatcher),
             guard: None,
@@ -248,20 +245,10 @@ where
         let request = decode_heartbeat::<C>(body, leader).map_err(undecodable)?;
         self.check_append(context, &request)?;
 
-        let vote = request.vote.clone();
-        let prev = request.prev_log_id.clone();
-        let outcome = tokio::select! {
-            biased;
-            response = self.raft.append_entries(request) => {
-                outcome_of::<C>(response.map_err(stopped)?, prev.clone(), None)
-            }
-            () = alpha::heartbeat_accepted(&self.raft, vote, prev.clone()) => Ok(None),
-        };
-
-        let reply = match outcome.map_err(split_hint::<C>) {
+        let reply = match self.raft.append_entries(request).await.map_err(stopped)? {
             Ok(_) => HeartbeatReply::<C>::Matched,
-            Err((StreamAppendError::Conflict(_), _)) => HeartbeatReply::Conflict,
-            Err((StreamAppendError::HigherVote(vote), _)) => HeartbeatReply::HigherVote(vote),
+            Err(AppendError::Conflict { .. }) => HeartbeatReply::Conflict,
+            Err(AppendError::HigherVote(vote)) => HeartbeatReply::HigherVote(vote),
         };
         reply.encode().map_err(internal)
     }
@@ -273,7 +260,7 @@ where
             guard.candidate(request.last_log_id.as_ref())?;
         }
 
-        self.lease.renewed().await;
+        self.log_check.finished().await;
         let guard = self.guard.as_deref();
         let response = if context.method == method::PRE_VOTE {
             voting::pre_vote(&self.raft, guard, request).await
@@ -318,9 +305,14 @@ where
     /// Passes an empty heartbeat from the leader in `vote` to the `Raft`, and returns whether the
     /// `Raft` has accepted it.
     async fn accepts_leader(&self, vote: VoteOf<C>) -> Result<bool, Refusal> {
-        let heartbeat = lease::empty_heartbeat(vote);
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            leader_commit: None,
+            entries: Vec::new(),
+        };
         let response = self.raft.append_entries(heartbeat).await.map_err(stopped)?;
-        Ok(outcome_of::<C>(response, None, None).is_ok())
+        Ok(response.is_ok())
     }
 
     /// Protocol rule R11: receives and installs a snapshot, or the remainder of one.
@@ -331,11 +323,10 @@ where
         announced: u64,
         mut body: impl AsyncRead + Unpin + Send,
     ) -> Result<Bytes, Refusal> {
-        if !matches!(context.method, method::SNAPSHOT | method::SNAPSHOT_NAMED) {
+        if context.method != method::SNAPSHOT {
             return Err(not_served(context.method, OpenraftVersion::V010));
         }
-        let head =
-            SnapshotHead::<C>::decode(&head, form_of(context.method)).map_err(undecodable)?;
+        let head = SnapshotHead::<C>::decode(&head).map_err(undecodable)?;
         self.check_leader(&context, &head.vote)?;
         self.check_storage()?;
 
@@ -436,7 +427,7 @@ where
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
-        if !matches!(context.method, method::APPEND | method::APPEND_NAMED) {
+        if context.method != method::APPEND {
             return Err(not_served(context.method, OpenraftVersion::V010));
         }
         Ok(self.clone().append_session(context, requests))
@@ -465,7 +456,7 @@ where
     fn clone(&self) -> Self {
         Self {
             raft: self.raft.clone(),
-            lease: self.lease.clone(),
+            log_check: self.log_check.clone(),
             dispatcher: Arc::clone(&self.dispatcher),
             guard: self.guard.clone(),
             listing: self.listing.clone(),

@@ -17,16 +17,17 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::Event;
-use crate::openraft_010::compat::{TransferClaim, is_alpha};
 use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, append_frame, append_request, context,
     entry, leader_vote, log_id, raft, service,
 };
+use crate::openraft_010::wire::TransferClaim;
 use crate::openraft_010::wire::{
     AppendReply, SnapshotReply, VoteRequestBody, encode_heartbeat, encode_vote,
 };
 use crate::raft_common::snapshot::MemorySnapshots;
 use crate::raft_common::wire::SnapshotOfferReply;
+use crate::raft_common::wire::encode_head;
 use crate::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_COMMIT_WINDOW, APPEND_LOAD_REQUESTS};
 
 type TestService = RaftService<TestConfig, Machine, MemorySnapshots>;
@@ -132,15 +133,6 @@ fn codes(replies: &[Result<Bytes, Refusal>]) -> Vec<Option<RefusalCode>> {
         .collect()
 }
 
-/// Returns the expected response to a conflict. Only openraft 0.10.2 adds the hint.
-fn conflict(at: LogIdOf<TestConfig>, hint: Vec<LogIdOf<TestConfig>>) -> AppendReply<TestConfig> {
-    if is_alpha::<TestConfig>() {
-        AppendReply::Conflict(at)
-    } else {
-        AppendReply::HintedConflict(at, hint)
-    }
-}
-
 fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
     AppendReply::decode(reply.as_ref().unwrap()).unwrap()
 }
@@ -165,7 +157,7 @@ async fn transfer_overrides_the_lease_only_if_the_current_leader_authorized_it()
         follower.call(1, method::HEARTBEAT, beat).await.unwrap();
         let case = format!("{claim:?} at {last}");
         let request = VoteRequest::new(VoteOf::<TestConfig>::new(5, 3), Some(last));
-        let (method, body) = encode_vote::<TestConfig>(request, claim, Some(5));
+        let (method, body) = encode_vote::<TestConfig>(request, claim);
         let reply = follower.call(3, method, body.unwrap()).await.unwrap();
         let reply = VoteReply::<TestConfig>::decode(&reply).unwrap();
         assert_eq!(reply.vote_granted, granted, "{case}");
@@ -220,7 +212,7 @@ fn rest_of_snapshot(vote: VoteOf<TestConfig>, bytes: &[u8], offset: usize) -> (B
     let head = SnapshotHead::<TestConfig>::new(vote, meta, length, behind);
     let mut body = bytes[offset..].to_vec();
     body.extend_from_slice(blake3::hash(bytes).as_bytes());
-    (encode(&head).unwrap(), body)
+    (encode_head(&head).unwrap(), body)
 }
 
 impl Follower {
@@ -369,7 +361,10 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
     let follower = Follower::start().await;
     let replies = follower.append_stream(1, run_of_frames(5, 17)).await;
     let replies: Vec<_> = replies.iter().map(matched).collect();
-    assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
+    assert_eq!(
+        replies,
+        [AppendReply::HintedConflict(log_id(3, 1, 4), Vec::new())]
+    );
 
     // The rejected frames would otherwise count towards the follower's load.
     tokio::time::advance(2 * APPEND_COMMIT_DELAY_MAX).await;
@@ -418,7 +413,7 @@ async fn a_conflict_and_a_higher_vote_end_the_session() {
     let replies: Vec<_> = replies.iter().map(matched).collect();
     let expected = [
         AppendReply::Matched(Some(log_id(3, 1, 0))),
-        conflict(log_id(3, 1, 9), vec![log_id(3, 1, 0)]),
+        AppendReply::HintedConflict(log_id(3, 1, 9), vec![log_id(3, 1, 0)]),
     ];
     assert_eq!(replies, expected);
 
@@ -538,14 +533,7 @@ async fn a_forged_frame_in_the_middle_of_a_session_ends_it() {
 #[tokio::test(start_paused = true)]
 async fn method_sent_as_the_wrong_request_kind_is_unknown() {
     let follower = Follower::start().await;
-    for method in [
-        0,
-        method::APPEND,
-        method::SNAPSHOT,
-        method::APPEND_NAMED,
-        11,
-        u16::MAX,
-    ] {
+    for method in [0, method::APPEND, method::SNAPSHOT, 11, u16::MAX] {
         let refusal = follower.call(1, method, Bytes::new()).await.unwrap_err();
         assert_eq!(refusal.code, RefusalCode::UnknownMethod);
     }
@@ -736,7 +724,7 @@ async fn offer_of_an_applied_snapshot_acknowledges_the_leader() {
     assert_eq!(reply.unwrap(), SnapshotOfferReply::Applied(vote));
 
     let request = VoteRequest::new(VoteOf::<TestConfig>::new(9, 3), last());
-    let (method, body) = encode_vote::<TestConfig>(request, TransferClaim::None, Some(5));
+    let (method, body) = encode_vote::<TestConfig>(request, TransferClaim::None);
     let reply = follower.call(3, method, body.unwrap()).await.unwrap();
     let reply = VoteReply::<TestConfig>::decode(&reply).unwrap();
     assert!(!reply.vote_granted);
@@ -771,7 +759,7 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     assert_eq!(offer(false).await, SnapshotOfferReply::Nothing, "gone too");
     // An offset past the end of the snapshot is invalid.
     let meta = SnapshotMetaOf::<TestConfig>::default();
-    let beyond = encode(&SnapshotHead::<TestConfig>::new(vote, meta, 13, 14)).unwrap();
+    let beyond = encode_head(&SnapshotHead::<TestConfig>::new(vote, meta, 13, 14)).unwrap();
     let (_, body) = snapshot(vote, text);
     let refusal = follower.snapshot(1, beyond, body).await.unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Undecodable, "{refusal}");

@@ -8,8 +8,7 @@ use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{Raft, RaftTypeConfig};
 
 use super::RaftGuard;
-use crate::openraft_010::compat::{TransferClaim, transfer_vote_request};
-use crate::openraft_010::wire::is_authorized;
+use crate::openraft_010::wire::{TransferClaim, is_authorized};
 
 pub(super) async fn pre_vote<C, SM>(
     raft: &Raft<C, SM>,
@@ -62,7 +61,13 @@ where
     match is_leader_working {
         None => raft.vote(request).await,
         // openraft ignores the lease only for a request that is marked as a leadership transfer.
-        Some(false) => raft.vote(transfer_vote_request(request, followed)).await,
+        Some(false) => {
+            let transfer = VoteRequest {
+                leadership_transfer_from: Some(followed),
+                ..request
+            };
+            raft.vote(transfer).await
+        }
         Some(true) => {
             // A pre-vote reports this node's vote and log without changing them.
             let mut response = raft.pre_vote(request).await?;

@@ -72,7 +72,7 @@ const WAN_PAYLOAD_ENTRIES: u64 = 1_024;
 ///
 /// - Enable pre-vote, so that a partitioned node does not depose the leader when it reconnects.
 /// - Set `enable_leader_restore: Some(false)`, so that a restarted leader does not depose its
-///   successor. openraft 0.10.0-alpha.37 requires this setting.
+///   successor.
 /// - Skip heartbeats to followers that acknowledged an append within the last half interval.
 ///
 /// All other settings keep openraft's defaults, and the application may change them.
@@ -90,8 +90,7 @@ pub fn lan() -> Config {
 /// reads](openraft::ReadPolicy::LeaseRead):
 ///
 /// - A leader that still has the longer timeouts detects voters that have switched, and then
-///   confirms each lease read with a round trip. It cannot check voters that run version 0.1.1
-///   or older, so upgrade those first.
+///   confirms each lease read with a round trip.
 /// - When you restart a node, keep it down for the old `election_timeout_max`. After the restart,
 ///   the node honours only the new, shorter lease.
 /// - Only reads through the manager are protected. Lease reads made directly on openraft need the

@@ -34,7 +34,6 @@ use super::wire::AppendSplitter;
 use crate::admission::AuthenticatedNode;
 use crate::frame::PROTOCOL_VERSION;
 use crate::raft_common::dispatcher::Dispatcher;
-use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::snapshot::{SnapshotIo, Spawn};
 use crate::raft_common::snapshot_watch::EventSink;
@@ -75,7 +74,6 @@ pub(crate) const fn limits(frame_bytes: usize, entry_bytes: usize) -> FrameLimit
         frame_bytes,
         request_bytes: frame_bytes,
         entry_bytes,
-        encoder: ValueForm::Positional.encoder(),
     }
 }
 

@@ -13,7 +13,9 @@ use futures_util::Stream;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
+};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, OptionalSend, RaftNetworkFactory};
 use tokio::sync::{oneshot, watch};
@@ -23,16 +25,14 @@ use tokio_util::io::StreamReader;
 use super::{GROUP, TestConfig, TestReceiver, TestSender, WIDE, append_stream, context, cut};
 use crate::link::ReadChunks;
 use crate::openraft_010::append::{
-    AppendContext, AppendResult, FrameSender, Outage, ReplyReceiver, pipeline,
+    AppendContext, FrameSender, Outage, ReplyReceiver, StreamItem, pipeline,
 };
-use crate::openraft_010::compat::AppendResponse;
 use crate::openraft_010::dispatcher::AnyRaftService;
 use crate::openraft_010::errors::rpc_error;
 use crate::openraft_010::wire::{SnapshotHead, SnapshotReply, VoteReply, VoteRequestBody, method};
 use crate::raft_common::errors::{Purpose, Route};
-use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::{HashedChunks, HashedPrefix};
-use crate::raft_common::wire::{FrameLimits, encode};
+use crate::raft_common::wire::{FrameLimits, encode, encode_head};
 use crate::{CallError, NodeId, Refusal, UnreachableReason};
 
 type Services = BTreeMap<u64, Arc<dyn AnyRaftService>>;
@@ -241,7 +241,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
         &mut self,
         _: AppendEntriesRequest<TestConfig>,
         _: RPCOption,
-    ) -> Result<AppendResponse<TestConfig>, RPCError<TestConfig>> {
+    ) -> Result<AppendResult<TestConfig>, RPCError<TestConfig>> {
         panic!("openraft uses only streams")
     }
 
@@ -249,7 +249,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
         &'s mut self,
         input: In,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult<TestConfig>>, RPCError<TestConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, StreamItem<TestConfig>>, RPCError<TestConfig>>>
     where
         In: Stream<Item = AppendEntriesRequest<TestConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -270,11 +270,9 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
         let context = AppendContext {
             ends: self.route.into(),
             limits: Box::new(move || limits),
-            form: ValueForm::Positional,
             verified: Arc::default(),
             on_unsendable: Arc::new(|_| {}),
             outage,
-            misdates_responses: crate::openraft_010::compat::is_alpha::<TestConfig>(),
         };
         let (sender, receiver) = late_session(self.route, self.wiring.clone());
         let replies = pipeline(input, sender, receiver, None, context);
@@ -313,7 +311,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
             .service()?
             .take_snapshot(
                 context(self.route.own, method::SNAPSHOT),
-                encode(&head).unwrap(),
+                encode_head(&head).unwrap(),
                 length + 32,
                 Box::pin(StreamReader::new(body)),
             )

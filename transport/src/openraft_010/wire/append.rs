@@ -13,12 +13,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use openraft::RaftTypeConfig;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
+use super::check_membership;
 use super::entry::{decode_entry, encode_entry};
-use super::{COMMIT_DELAYS_SINCE, HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
-use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote, split_hint};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::{EntryDecoder, LeaderLog, Verified};
 use crate::raft_common::offload::{are_large, offload};
@@ -243,29 +242,25 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     const HINTED_CONFLICT: u8 = 4;
     const MATCHED_WITH_DELAY: u8 = 5;
 
-    /// Converts openraft's result for an append into the response that is sent to the leader. A
-    /// conflict hint is included only if the leader's protocol `version` supports hints.
-    pub(crate) fn new(outcome: AppendOutcome<C>, version: u16) -> Self {
-        match outcome.map_err(split_hint::<C>) {
+    /// Converts openraft's result for an append into the response that is sent to the leader.
+    pub(crate) fn new(outcome: AppendResult<C>) -> Self {
+        match outcome {
             Ok(log_id) => Self::Matched(log_id),
-            Err((StreamAppendError::Conflict(log_id), Some(hint)))
-                if version >= HINTS_AND_TRANSFER_VOTES_SINCE && is_valid_hint::<C>(&hint) =>
-            {
-                Self::HintedConflict(log_id, hint)
-            }
-            Err((StreamAppendError::Conflict(log_id), _)) => Self::Conflict(log_id),
-            Err((StreamAppendError::HigherVote(vote), _)) => Self::HigherVote(vote),
+            Err(AppendError::Conflict { log_id, hint }) => match hint {
+                Some(hint) if is_valid_hint::<C>(&hint.log_ids) => {
+                    Self::HintedConflict(log_id, hint.log_ids)
+                }
+                _ => Self::Conflict(log_id),
+            },
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
 
-    /// Adds to a successful response that the leader may delay commit updates by `delay`, if the
-    /// leader's protocol `version` supports that.
-    pub(crate) fn allowing(self, delay: Duration, version: u16) -> Self {
+    /// Adds to a successful response that the leader may delay commit updates by `delay`.
+    pub(crate) fn allowing(self, delay: Duration) -> Self {
         let millis = u8::try_from(delay.as_millis()).unwrap_or(u8::MAX);
         match self {
-            Self::Matched(log_id) if millis > 0 && version >= COMMIT_DELAYS_SINCE => {
-                Self::MatchedWithDelay(log_id, millis)
-            }
+            Self::Matched(log_id) if millis > 0 => Self::MatchedWithDelay(log_id, millis),
             other => other,
         }
     }
@@ -321,7 +316,7 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         self,
         prev: Option<&LogIdOf<C>>,
         last: Option<&LogIdOf<C>>,
-    ) -> Result<AppendOutcome<C>, WireError> {
+    ) -> Result<AppendResult<C>, WireError> {
         let (conflict_at, hint) = match self {
             Self::Matched(log_id) | Self::MatchedWithDelay(log_id, _) => {
                 let sent_range = prev..=last;
@@ -332,7 +327,7 @@ impl<C: RaftTypeConfig> AppendReply<C> {
                 }
                 return Ok(Ok(log_id));
             }
-            Self::HigherVote(vote) => return Ok(Err(higher_vote::<C>(vote))),
+            Self::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
             Self::Conflict(log_id) => (log_id, None),
             Self::HintedConflict(log_id, hint) => (log_id, Some(hint)),
         };
@@ -349,7 +344,10 @@ impl<C: RaftTypeConfig> AppendReply<C> {
                 "a conflict at a log ID that was not sent",
             ));
         }
-        Ok(Err(conflict::<C>(conflict_at, hint)))
+        Ok(Err(AppendError::Conflict {
+            log_id: conflict_at,
+            hint: hint.map(ConflictHint::new),
+        }))
     }
 }
 

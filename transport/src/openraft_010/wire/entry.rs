@@ -12,7 +12,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf}
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
-use crate::raft_common::host_value::{EntryDecoder, LeaderLog, ValueForm};
+use crate::raft_common::host_value::{EntryDecoder, LeaderLog};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
@@ -30,11 +30,7 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
     let index = entry.index();
-    let parts = match limits.encoder.form() {
-        ValueForm::Named => parts::<C>(entry),
-        ValueForm::Positional => None,
-    };
-    let Some((log_id, command)) = parts else {
+    let Some((log_id, command)) = parts::<C>(entry) else {
         return wire::encode_entry(index, entry, limits, log, body);
     };
 
@@ -64,9 +60,6 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(
     decoder: EntryDecoder,
     bytes: &[u8],
 ) -> Result<C::Entry, CodecError> {
-    if decoder.form != ValueForm::Named {
-        return decoder.decode(bytes);
-    }
     let [COMMAND, length, rest @ ..] = bytes else {
         return decoder.decode(bytes);
     };
@@ -99,16 +92,15 @@ mod tests {
     use crate::openraft_010::testing::{TestConfig, entry, log_id};
     use crate::openraft_010::wire::golden::hex;
 
-    const NAMED: FrameLimits = FrameLimits {
+    const LIMITS: FrameLimits = FrameLimits {
         frame_bytes: 1 << 10,
         request_bytes: 1 << 10,
         entry_bytes: 1 << 10,
-        encoder: ValueForm::Named.encoder(),
     };
 
     fn encoded(entry: &EntryOf<TestConfig>) -> BytesMut {
         let mut body = BytesMut::new();
-        encode_entry::<TestConfig>(entry, NAMED, &LeaderLog::default(), &mut body).unwrap();
+        encode_entry::<TestConfig>(entry, LIMITS, &LeaderLog::default(), &mut body).unwrap();
         let entry = body.split_off(4);
         assert_eq!(body.get_u32_le() as usize, entry.len());
         entry
@@ -129,7 +121,7 @@ mod tests {
         ] {
             let bytes = encoded(&entry);
             assert!(hex(&bytes).starts_with(begin), "{}", hex(&bytes));
-            let read = decode_entry::<TestConfig>(ValueForm::Named.into(), &bytes);
+            let read = decode_entry::<TestConfig>(EntryDecoder::default(), &bytes);
             assert_eq!(read.unwrap(), entry);
         }
     }
@@ -138,7 +130,7 @@ mod tests {
     fn truncated_entry_is_rejected() {
         let bytes = encoded(&entry(3, 1, 5, "ab"));
         for end in 0..bytes.len() {
-            let read = decode_entry::<TestConfig>(ValueForm::Named.into(), &bytes[..end]);
+            let read = decode_entry::<TestConfig>(EntryDecoder::default(), &bytes[..end]);
             assert!(read.is_err(), "{end}");
         }
     }

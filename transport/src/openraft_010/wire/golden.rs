@@ -5,24 +5,23 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, ConflictHint, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Membership};
 
 use super::*;
-use crate::openraft_010::compat::{TransferClaim, conflict, is_alpha};
 use crate::openraft_010::heartbeat::HEARTBEATS;
 use crate::openraft_010::testing::{
     self, TestConfig, WIDE, append_request, entry, leader_vote, limits, log_id,
 };
 use crate::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
 use crate::raft_common::codec::{Codec, RaftCodec};
-use crate::raft_common::host_value::ValueForm;
+use crate::raft_common::host_value::EntryDecoder;
 use crate::raft_common::snapshot::Offer;
 use crate::raft_common::wire::{
-    OversizedEntry, SnapshotOfferReply, UnsendableEntry, encode, transfer_length,
+    OversizedEntry, SnapshotOfferReply, UnsendableEntry, encode, encode_head, transfer_length,
 };
 use crate::raft_limits::CONFLICT_HINT_IDS_MAX;
 
@@ -38,7 +37,7 @@ fn candidate(term: u64, node: u64) -> VoteOf<TestConfig> {
 }
 
 fn decoded(frame: &[u8]) -> Result<AppendEntriesRequest<TestConfig>, WireError> {
-    decode_append(frame, ValueForm::Positional.into())
+    decode_append(frame, EntryDecoder::default())
 }
 
 /// Protocol rules R4, V1: the version numbers and method numbers have the specified values.
@@ -56,7 +55,7 @@ fn versions() {
             method::SNAPSHOT,
             method::SNAPSHOT_OFFER
         ],
-        [1, 2, 3, 4, 5, 6, 7]
+        [8, 2, 3, 4, 5, 9, 7]
     );
     assert_eq!([method::BEATS, method::LATE_ANSWERS], [1, 2]);
     assert_eq!(HEARTBEATS.get(), 0xffff_ffff_ffff_fffe);
@@ -81,12 +80,12 @@ fn append_frame() {
          030101\
          010201fb2c01\
          010201fb2b01\
+         0b000000\
+         02050301fb2d01\
+         00a26162\
          09000000\
-         0301fb2d01\
-         01026162\
-         07000000\
-         0301fb2e01\
-         0100"
+         02050301fb2e01\
+         00a0"
     );
     let back = decoded(&frame.body).unwrap();
     assert_eq!(back.vote, leader_vote(3, 1));
@@ -125,35 +124,38 @@ fn append_replies() {
     }
 }
 
-/// Protocol rule R8: a response allows a commit delay only since protocol version 6.
+/// Protocol rule R8.
 #[test]
-fn commit_delay_is_sent_only_to_leaders_that_support_it() {
-    let allowed = |millis, version| {
+fn commit_delay_is_sent_in_one_byte_unless_it_is_zero() {
+    let allowed = |millis| {
         let delay = std::time::Duration::from_millis(millis);
-        AppendReply::<TestConfig>::Matched(None).allowing(delay, version)
+        AppendReply::<TestConfig>::Matched(None).allowing(delay)
     };
-    assert_eq!(allowed(100, 5), AppendReply::Matched(None));
-    assert_eq!(allowed(0, 6), AppendReply::Matched(None));
-    assert_eq!(allowed(100, 6), AppendReply::MatchedWithDelay(None, 100));
-    assert_eq!(allowed(256, 6), AppendReply::MatchedWithDelay(None, 255));
+    assert_eq!(allowed(0), AppendReply::Matched(None));
+    assert_eq!(allowed(100), AppendReply::MatchedWithDelay(None, 100));
+    assert_eq!(allowed(256), AppendReply::MatchedWithDelay(None, 255));
 }
 
-/// Protocol rule R8: a conflict response includes a hint only if the follower runs openraft 0.10.2
-/// and the link uses at least protocol version 5.
+fn conflict(
+    log_id: LogIdOf<TestConfig>,
+    hint: Vec<LogIdOf<TestConfig>>,
+) -> AppendError<TestConfig> {
+    let hint = Some(ConflictHint::new(hint));
+    AppendError::Conflict { log_id, hint }
+}
+
+/// Protocol rule R8.
 #[test]
-fn conflict_hint_is_sent_only_if_both_ends_support_it() {
-    let (rejected, hint) = (log_id(2, 1, 9), vec![log_id(1, 1, 4)]);
-    let reply = |version| {
-        let rejection = conflict::<TestConfig>(rejected, Some(hint.clone()));
-        AppendReply::<TestConfig>::new(Err(rejection), version)
-    };
-    assert_eq!(reply(4), AppendReply::Conflict(rejected));
-    let expected = if is_alpha::<TestConfig>() {
-        AppendReply::Conflict(rejected)
-    } else {
-        AppendReply::HintedConflict(rejected, hint.clone())
-    };
-    assert_eq!(reply(5), expected);
+fn conflict_hint_is_sent_only_if_the_leader_would_accept_it() {
+    let rejected = log_id(2, 1, 9);
+    let reply = |hint| AppendReply::<TestConfig>::new(Err(conflict(rejected, hint)));
+    let hint = vec![log_id(1, 1, 4)];
+    assert_eq!(
+        reply(hint.clone()),
+        AppendReply::HintedConflict(rejected, hint)
+    );
+    let unordered = vec![log_id(1, 1, 4), log_id(1, 1, 3)];
+    assert_eq!(reply(unordered), AppendReply::Conflict(rejected));
 }
 
 /// Protocol rule R8: a conflict hint is passed to openraft only if it is not too long and its log
@@ -165,7 +167,7 @@ fn conflict_hint_is_validated() {
         let hint: Vec<_> = indexes.iter().map(|&index| log_id(1, 1, index)).collect();
         let reply = AppendReply::<TestConfig>::HintedConflict(prev, hint.clone());
         let outcome = reply.judge(Some(&prev), Some(&prev)).ok()?;
-        assert_eq!(outcome, Err(conflict::<TestConfig>(prev, Some(hint))));
+        assert_eq!(outcome, Err(conflict(prev, hint)));
         Some(())
     };
     let too_many: Vec<u64> = (0..=CONFLICT_HINT_IDS_MAX as u64).collect();
@@ -184,13 +186,12 @@ fn votes() {
     let request = VoteRequest::<TestConfig>::new(candidate(4, 2), Some(log_id(3, 1, 9)));
     let (none, anonymous) = (|| TransferClaim::None, || TransferClaim::Anonymous);
     let named = || TransferClaim::From(leader_vote(3, 1));
-    for (claim, version, method, golden, decoded) in [
-        (none(), 5, 3, "0402000103010900", none()),
-        (anonymous(), 5, 3, "0402000103010901", anonymous()),
-        (named(), 4, 3, "0402000103010901", anonymous()),
-        (named(), 5, 10, "04020001030109030101", named()),
+    for (claim, method, golden, decoded) in [
+        (none(), 3, "0402000103010900", none()),
+        (anonymous(), 3, "0402000103010901", anonymous()),
+        (named(), 10, "04020001030109030101", named()),
     ] {
-        let (sent_as, bytes) = encode_vote(request.clone(), claim, Some(version));
+        let (sent_as, bytes) = encode_vote(request.clone(), claim);
         let bytes = bytes.unwrap();
         assert_eq!((sent_as, hex(&bytes).as_str()), (method, golden));
         assert_eq!(
@@ -252,22 +253,13 @@ fn meta() -> SnapshotMetaOf<TestConfig> {
     }
 }
 
-/// Protocol rule R11: a snapshot header and the response to a snapshot encode to the expected
-/// bytes.
+/// Protocol rule R11: a snapshot header round-trips, and the response to a snapshot encodes to the
+/// expected bytes. `golden_table` has the bytes of a header.
 #[test]
 fn snapshot() {
-    for (offset, golden) in [(0, "00"), (999, "fbe703"), (1_000, "fbe803")] {
+    for offset in [0, 999, 1_000] {
         let head = SnapshotHead::<TestConfig>::new(leader_vote(3, 1), meta(), 1_000, offset);
-        let bytes = encode(&head).unwrap();
-        let expected = "030101\
-             01030109\
-             01010100\
-             0102010202\
-             0103613a31\
-             0203623a32\
-             fbe803";
-        assert_eq!(hex(&bytes), format!("{expected}{golden}"));
-        let back = SnapshotHead::<TestConfig>::decode(&bytes, ValueForm::Positional).unwrap();
+        let back = SnapshotHead::<TestConfig>::decode(&encode_head(&head).unwrap()).unwrap();
         assert_eq!((back.length, back.offset), (1_000, offset));
         assert_eq!(
             transfer_length(back.length, back.offset),
@@ -356,8 +348,8 @@ fn implausible_messages_are_refused() {
         (candidate(3, 1), 0),
         (leader_vote(3, 1), 2),
     ] {
-        let head = encode(&SnapshotHead::<TestConfig>::new(vote, meta(), 1, offset)).unwrap();
-        implausible(SnapshotHead::<TestConfig>::decode(&head, ValueForm::Positional).map(drop));
+        let head = encode_head(&SnapshotHead::<TestConfig>::new(vote, meta(), 1, offset)).unwrap();
+        implausible(SnapshotHead::<TestConfig>::decode(&head).map(drop));
     }
     for vote in [leader_vote(2, 1), candidate(3, 1)] {
         let last = meta().last_log_id;
@@ -378,15 +370,16 @@ fn invalid_membership_is_refused() {
             .map(|pair| u8::from_str_radix(pair, 16).unwrap())
             .collect()
     };
+    // The tag 1 selects the encoding without field names, which keeps these values short.
     let append = |membership: &str| {
-        let entry = format!("03010002{membership}");
+        let entry = format!("0103010002{membership}");
         let head = "050000000301010000";
         let frame = format!("{head}{:02x}000000{entry}", entry.len() / 2);
         decoded(&bytes(&frame)).map(drop)
     };
     let snapshot = |membership: &str| {
-        let head = format!("0301010103010901010100{membership}fbe80300");
-        SnapshotHead::<TestConfig>::decode(&bytes(&head), ValueForm::Positional).map(drop)
+        let head = format!("010301010103010901010100{membership}fbe80300");
+        SnapshotHead::<TestConfig>::decode(&bytes(&head)).map(drop)
     };
     // Each membership is the voter sets followed by the nodes. The cases are: empty, one voter, a
     // joint config, and a voter with a learner.
@@ -412,12 +405,8 @@ fn invalid_membership_is_refused() {
     ];
     for (what, membership) in bad {
         for result in [append(&membership), snapshot(&membership)] {
-            // openraft 0.10.2 already rejects some of these when it deserializes them.
-            let is_refused = match &result {
-                Err(WireError::Implausible(_)) => true,
-                other => other.is_err() && !is_alpha::<TestConfig>(),
-            };
-            assert!(is_refused, "{what}: {result:?}");
+            // openraft already rejects some of these when it deserializes them.
+            assert!(result.is_err(), "{what}");
         }
     }
 }
@@ -459,7 +448,7 @@ proptest::proptest! {
         drop(VoteReply::<TestConfig>::decode(&bytes));
         drop(TransferRequest::<TestConfig>::decode(&bytes));
         drop(TransferReply::decode::<TestConfig>(&bytes));
-        drop(SnapshotHead::<TestConfig>::decode(&bytes, ValueForm::Positional));
+        drop(SnapshotHead::<TestConfig>::decode(&bytes));
         drop(SnapshotReply::<TestConfig>::decode(&bytes));
         drop(SnapshotOfferRequest::<TestConfig>::decode(&bytes));
         drop(SnapshotOfferReply::<VoteOf<TestConfig>>::decode(&bytes));
@@ -503,7 +492,7 @@ fn too_large(index: u64, size: usize, limit: usize) -> UnsendableEntry {
 
 #[test]
 fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
-    // An entry with n < 251 bytes of text encodes to n + 6 bytes here.
+    // An entry with n bytes of text, from 32 to 255, encodes to n + 8 bytes here.
     let request = |last: usize| {
         append_request(
             leader_vote(3, 1),
@@ -515,7 +504,7 @@ fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
             ],
         )
     };
-    let limits = limits(1_000, 105);
+    let limits = limits(1_000, 108);
     let mut frames = AppendSplitter::new(request(100), limits);
     let frame = frames.next_frame().unwrap().unwrap();
     assert!(frame.closes && frames.next_frame().unwrap().is_none());
@@ -531,7 +520,7 @@ fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
         Some(log_id(3, 1, 0)),
         "earlier entries are still sent"
     );
-    assert_eq!(frames.unsendable(), Some(&too_large(1, 106, 105)));
+    assert_eq!(frames.unsendable(), Some(&too_large(1, 109, 108)));
     assert!(frames.next_frame().unwrap().is_none());
 }
 
@@ -542,11 +531,11 @@ fn an_entry_that_no_frame_can_hold_stops_the_frames() {
         Some(log_id(3, 1, 3)),
         vec![entry(3, 1, 4, &"x".repeat(100))],
     );
-    // The header takes 4 + 8 bytes, and the entry 4 + 105.
-    let mut frames = AppendSplitter::new(request.clone(), limits(121, 1_000));
-    assert_eq!(frames.next_frame().unwrap().unwrap().body.len(), 121);
+    // The header takes 4 + 8 bytes, and the entry 4 + 108.
+    let mut frames = AppendSplitter::new(request.clone(), limits(124, 1_000));
+    assert_eq!(frames.next_frame().unwrap().unwrap().body.len(), 124);
 
-    let mut frames = AppendSplitter::new(request, limits(120, 1_000));
+    let mut frames = AppendSplitter::new(request, limits(123, 1_000));
     assert!(frames.next_frame().unwrap().is_none());
-    assert_eq!(frames.unsendable(), Some(&too_large(4, 105, 104)));
+    assert_eq!(frames.unsendable(), Some(&too_large(4, 108, 107)));
 }

@@ -14,9 +14,7 @@ use super::beats::{AnswerFrame, begin, put_heartbeat};
 use super::golden::hex;
 use super::*;
 use crate::GroupId;
-use crate::openraft_010::compat::TransferClaim;
 use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
-use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, encode, encode_head};
 
 /// Returns the name and number of every Raft method. They are parsed from the source of `mod.rs`,
@@ -42,12 +40,11 @@ fn append(entries: bool) -> AppendEntriesRequest<TestConfig> {
     }
 }
 
-fn append_frame(form: ValueForm) -> Bytes {
+fn append_frame() -> Bytes {
     let limits = FrameLimits {
         frame_bytes: 1 << 10,
         request_bytes: 1 << 10,
         entry_bytes: 1 << 10,
-        encoder: form.encoder(),
     };
     let frame = AppendSplitter::new(append(true), limits).next_frame();
     frame.unwrap().unwrap().body
@@ -77,7 +74,7 @@ fn transfer_vote() -> Bytes {
     let candidate = VoteOf::<TestConfig>::new(4, 2);
     let request = VoteRequest::<TestConfig>::new(candidate, Some(log_id(3, 1, 9)));
     let claim = TransferClaim::From(leader_vote(3, 1));
-    encode_vote(request, claim, Some(5)).1.unwrap()
+    encode_vote(request, claim).1.unwrap()
 }
 
 fn transfer() -> (Bytes, Bytes) {
@@ -89,7 +86,7 @@ fn transfer() -> (Bytes, Bytes) {
     )
 }
 
-fn snapshot(form: ValueForm) -> (Bytes, Bytes) {
+fn snapshot() -> (Bytes, Bytes) {
     let meta = SnapshotMetaOf::<TestConfig> {
         last_log_id: Some(log_id(3, 1, 9)),
         last_membership: StoredMembershipOf::<TestConfig>::default(),
@@ -97,7 +94,7 @@ fn snapshot(form: ValueForm) -> (Bytes, Bytes) {
     let head = SnapshotHead::<TestConfig>::new(leader_vote(3, 1), meta, 1_000, 7);
     let response = SnapshotResponse::<TestConfig>::new(leader_vote(3, 1));
     (
-        encode_head(&head, form.encoder()).unwrap(),
+        encode_head(&head).unwrap(),
         encode(&SnapshotReply::from(response)).unwrap(),
     )
 }
@@ -136,51 +133,13 @@ type Row = (
     (&'static str, &'static str),
 );
 
-/// Protocol rule R19: returns the test cases for the methods that encode application values with
-/// field names.
-fn named_rows(matched: Bytes) -> [Row; 2] {
-    [
-        (
-            ("APPEND_NAMED", method::APPEND_NAMED),
-            (append_frame(ValueForm::Named), matched),
-            (
-                "0b000000 030101 01030104 01030104 09000000 02 03 030105 00 a26162",
-                "01 01 030105",
-            ),
-        ),
-        (
-            ("SNAPSHOT_NAMED", method::SNAPSHOT_NAMED),
-            snapshot(ValueForm::Named),
-            (
-                "00 85 a4766f7465 82 a96c65616465725f6964 82 a47465726d 03 a76e6f64655f6964 01 \
-                 a9636f6d6d6974746564 c3 ab6c6173745f6c6f675f6964 82 a96c65616465725f6964 82 \
-                 a47465726d 03 a76e6f64655f6964 01 a5696e646578 09 af6c6173745f6d656d62657273686970 \
-                 82 a66c6f675f6964 c0 aa6d656d62657273686970 82 a7636f6e66696773 90 a56e6f646573 80 \
-                 a66c656e677468 cd03e8 a66f6666736574 07",
-                "030101",
-            ),
-        ),
-    ]
-}
-
-/// Protocol rules R4, R7 to R11, R14 to R16: for each method, a request and a response encode to
+/// Protocol rules R4, R7 to R11, R14 to R16, R19: for each method, a request and a response encode to
 /// the expected bytes.
 #[test]
 fn every_method_has_golden_bytes() {
     let matched = AppendReply::<TestConfig>::Matched(Some(log_id(3, 1, 5)));
     let heartbeat_reply = HeartbeatReply::<TestConfig>::Matched.encode().unwrap();
-    let mut table: Vec<Row> = vec![
-        (
-            ("APPEND", method::APPEND),
-            (
-                append_frame(ValueForm::Positional),
-                matched.encode().unwrap(),
-            ),
-            (
-                "0b000000 030101 01030104 01030104 07000000 030105 01026162",
-                "01 01 030105",
-            ),
-        ),
+    let table: [Row; 10] = [
         (
             ("HEARTBEAT", method::HEARTBEAT),
             (heartbeat(), heartbeat_reply),
@@ -202,14 +161,29 @@ fn every_method_has_golden_bytes() {
             ("040201 03 01040209", "01"),
         ),
         (
-            ("SNAPSHOT", method::SNAPSHOT),
-            snapshot(ValueForm::Positional),
-            ("030101 01030109 000000 fbe803 07", "030101"),
-        ),
-        (
             ("SNAPSHOT_OFFER", method::SNAPSHOT_OFFER),
             offer(),
             ("030101 01030109 fbe803 01", "01"),
+        ),
+        (
+            ("APPEND", method::APPEND),
+            (append_frame(), matched.encode().unwrap()),
+            (
+                "0b000000 030101 01030104 01030104 09000000 02 03 030105 00 a26162",
+                "01 01 030105",
+            ),
+        ),
+        (
+            ("SNAPSHOT", method::SNAPSHOT),
+            snapshot(),
+            (
+                "00 85 a4766f7465 82 a96c65616465725f6964 82 a47465726d 03 a76e6f64655f6964 01 \
+                 a9636f6d6d6974746564 c3 ab6c6173745f6c6f675f6964 82 a96c65616465725f6964 82 \
+                 a47465726d 03 a76e6f64655f6964 01 a5696e646578 09 af6c6173745f6d656d62657273686970 \
+                 82 a66c6f675f6964 c0 aa6d656d62657273686970 82 a7636f6e66696773 90 a56e6f646573 80 \
+                 a66c656e677468 cd03e8 a66f6666736574 07",
+                "030101",
+            ),
         ),
         (
             ("TRANSFER_VOTE", method::TRANSFER_VOTE),
@@ -227,8 +201,6 @@ fn every_method_has_golden_bytes() {
             ("ac02 00 050102", ""),
         ),
     ];
-    // Match the order in the source, where these follow `SNAPSHOT_OFFER`.
-    table.splice(7..7, named_rows(matched.encode().unwrap()));
     let found = table
         .iter()
         .map(|((name, _), (question, answer), _)| (*name, hex(question), hex(answer)));

@@ -7,12 +7,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::RaftTypeConfig;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::{CommittedLeaderIdOf, LeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
 
 use super::varint;
-use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote};
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
 use crate::raft_common::wire::{
     AppendHead, WireError, check_leader_vote, decode, encode_tagged, split_tag,
@@ -198,14 +197,17 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
 
     /// Validates this response and converts it to the type that openraft expects. `prev` is the
     /// `prev_log_id` of the heartbeat that was sent.
-    pub(crate) fn judge(self, prev: Option<LogIdOf<C>>) -> Result<AppendOutcome<C>, WireError> {
+    pub(crate) fn judge(self, prev: Option<LogIdOf<C>>) -> Result<AppendResult<C>, WireError> {
         match (self, prev) {
             (Self::Matched, prev) => Ok(Ok(prev)),
-            (Self::Conflict, Some(prev)) => Ok(Err(conflict::<C>(prev, None))),
+            (Self::Conflict, Some(prev)) => Ok(Err(AppendError::Conflict {
+                log_id: prev,
+                hint: None,
+            })),
             (Self::Conflict, None) => Err(WireError::Implausible(
                 "a conflict at the beginning of the log",
             )),
-            (Self::HigherVote(vote), _) => Ok(Err(higher_vote::<C>(vote))),
+            (Self::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
         }
     }
 }

@@ -33,27 +33,21 @@ pub(crate) use self::append::{AppendFrame, AppendReply, AppendSplitter, decode_a
 pub(crate) use self::heartbeat::{HeartbeatReply, decode_heartbeat, encode_heartbeat};
 pub(crate) use self::snapshot::SnapshotHead;
 pub(crate) use self::transfer::{TransferReply, TransferRequest};
-pub(crate) use self::vote::{VoteReply, VoteRequestBody, decode_vote, encode_vote, is_authorized};
+pub(crate) use self::vote::{
+    TransferClaim, VoteReply, VoteRequestBody, decode_vote, encode_vote, is_authorized,
+};
 pub(crate) use crate::raft_common::wire::SnapshotOfferRequest;
 #[cfg(test)]
 pub(crate) use crate::raft_common::wire::SnapshotReply;
 
-use super::compat::{MembershipTypes, StandardMembership};
+use super::StandardMembership;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_common::wire::{WireError, check_voters};
 
-/// The first protocol version that has conflict hints and [`method::TRANSFER_VOTE`].
-const HINTS_AND_TRANSFER_VOTES_SINCE: u16 = 5;
-
-/// The first protocol version in which a follower can let its commit updates be delayed.
-const COMMIT_DELAYS_SINCE: u16 = 6;
-
 /// The method numbers that identify the kind of a Raft message. The number is sent in the header of
 /// each call, append stream and snapshot transfer.
 pub(crate) mod method {
-    /// A stream of append requests, which replicates log entries.
-    pub(crate) const APPEND: u16 = 1;
     /// A heartbeat, which is an append without entries. It is sent in a batch with the heartbeats
     /// of other groups.
     pub(crate) const HEARTBEAT: u16 = 2;
@@ -63,15 +57,12 @@ pub(crate) mod method {
     pub(crate) const PRE_VOTE: u16 = 4;
     /// A leadership transfer, sent as a call on the Control lane.
     pub(crate) const TRANSFER_LEADER: u16 = 5;
-    /// A snapshot, sent as a transfer on the Snapshot lane.
-    pub(crate) const SNAPSHOT: u16 = 6;
     /// A call on the Control lane that asks how much of a snapshot the receiver already has.
     pub(crate) const SNAPSHOT_OFFER: u16 = 7;
-    /// Like [`APPEND`], but entries are encoded with field names.
-    pub(crate) const APPEND_NAMED: u16 = 8;
-    /// Like [`SNAPSHOT`], but the header, which contains the application's `Node` values, is
-    /// encoded with field names.
-    pub(crate) const SNAPSHOT_NAMED: u16 = 9;
+    /// A stream of append requests, which replicates log entries.
+    pub(crate) const APPEND: u16 = 8;
+    /// A snapshot, sent as a transfer on the Snapshot lane.
+    pub(crate) const SNAPSHOT: u16 = 9;
     /// Like [`VOTE`], but names the leader that has transferred its leadership to the candidate.
     pub(crate) const TRANSFER_VOTE: u16 = 10;
 
@@ -92,7 +83,6 @@ impl<C: RaftTypeConfig> RaftTypes for C {
 
     const SNAPSHOT_OFFER: u16 = method::SNAPSHOT_OFFER;
     const SNAPSHOT: u16 = method::SNAPSHOT;
-    const SNAPSHOT_NAMED: u16 = method::SNAPSHOT_NAMED;
 
     fn is_leader(vote: &VoteOf<C>) -> bool {
         vote.is_committed()
@@ -116,9 +106,7 @@ impl<C: RaftTypeConfig> RaftTypes for C {
 ///
 /// A custom membership type is always accepted. Such a type has its own rules, which only its
 /// `Deserialize` implementation can check.
-fn check_membership<C: RaftTypeConfig>(
-    membership: &<C as MembershipTypes>::Stored,
-) -> Result<(), WireError> {
+fn check_membership<C: RaftTypeConfig>(membership: &C::Membership) -> Result<(), WireError> {
     let Some(standard) = StandardMembership::<C>::check() else {
         return Ok(());
     };

@@ -44,8 +44,8 @@ impl<C: RaftTypeConfig> SnapshotHead<C> {
     }
 
     /// Decodes a header and checks that a correct leader could have sent it.
-    pub(crate) fn decode(bytes: &[u8], form: ValueForm) -> Result<Self, WireError> {
-        let head: Self = decode_value(form, bytes)?;
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let head: Self = decode_value(ValueForm::Named, bytes)?;
         check_snapshot::<C>(&head.vote, head.last_log_id.as_ref())?;
         check_membership::<C>(head.last_membership.membership())?;
         if head.offset > head.length {

@@ -8,10 +8,31 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote};
 use serde::{Deserialize, Serialize};
 
-use super::{HINTS_AND_TRANSFER_VOTES_SINCE, method};
-use crate::openraft_010::compat::{TransferClaim, transfer_claim};
+use super::method;
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::wire::{WireError, decode, encode};
+
+/// A candidate's unverified statement, in its vote request, about whether a leader has transferred
+/// leadership to it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TransferClaim<C: RaftTypeConfig> {
+    /// The request belongs to an ordinary election, not to a leadership transfer.
+    None,
+    /// The request is part of a leadership transfer, but does not say which leader authorized it.
+    /// A pre-vote has this form, and so has a vote from Quicraft 0.1.6 on a prerelease of openraft.
+    Anonymous,
+    /// The request is part of a leadership transfer that the leader with this vote authorized.
+    From(VoteOf<C>),
+}
+
+impl<C: RaftTypeConfig> TransferClaim<C> {
+    pub(crate) fn of(request: &VoteRequest<C>) -> Self {
+        match &request.leadership_transfer_from {
+            Some(leader) => Self::From(leader.clone()),
+            None => Self::None,
+        }
+    }
+}
 
 /// The body of a `VOTE` or `PRE_VOTE` call.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,7 +46,7 @@ pub(crate) struct VoteRequestBody<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> From<VoteRequest<C>> for VoteRequestBody<C> {
     fn from(request: VoteRequest<C>) -> Self {
         Self {
-            leadership_transfer: transfer_claim(&request) != TransferClaim::None,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
             vote: request.vote,
             last_log_id: request.last_log_id,
         }
@@ -36,18 +57,16 @@ impl<C: RaftTypeConfig> From<VoteRequest<C>> for VoteRequestBody<C> {
 /// and the vote of the leader that authorized the leadership transfer.
 type TransferVoteBody<C> = (VoteOf<C>, Option<LogIdOf<C>>, VoteOf<C>);
 
-/// Encodes a vote request for a peer that uses protocol `version`. Returns the method number to
-/// call and the encoded body.
+/// Encodes a vote request. Returns the method number to call and the encoded body.
 pub(crate) fn encode_vote<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     claim: TransferClaim<C>,
-    version: Option<u16>,
 ) -> (u16, Result<Bytes, CodecError>) {
     let VoteRequest {
         vote, last_log_id, ..
     } = request;
     match claim {
-        TransferClaim::From(leader) if version >= Some(HINTS_AND_TRANSFER_VOTES_SINCE) => {
+        TransferClaim::From(leader) => {
             let body: TransferVoteBody<C> = (vote, last_log_id, leader);
             (method::TRANSFER_VOTE, encode(&body))
         }
@@ -99,7 +118,7 @@ pub(crate) fn decode_vote<C: RaftTypeConfig>(
 ///
 /// A transfer overrides the leader's lease, so only that leader may authorize it. Otherwise a
 /// delayed request from an earlier transfer could elect a second leader while lease reads are still
-/// being served. openraft 0.10.0-alpha.37 does not check this itself.
+/// being served.
 ///
 /// If the request does not name the authorizing leader, the candidate's last log entry identifies
 /// that leader. This works because every leader starts its term by writing an entry, and the target

@@ -12,8 +12,8 @@ use openraft09::{
 
 use super::*;
 use crate::raft_common::codec::{Codec, RaftCodec};
-use crate::raft_common::host_value::{LeaderLog, ValueForm};
-use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, UnsendableEntry, encode};
+use crate::raft_common::host_value::{EntryDecoder, LeaderLog};
+use crate::raft_common::wire::{self, FrameLimits, SnapshotOfferReply, UnsendableEntry, encode};
 
 openraft09::declare_raft_types!(
     /// A type config whose commands and responses are strings.
@@ -21,10 +21,9 @@ openraft09::declare_raft_types!(
 );
 
 const LIMITS: FrameLimits = FrameLimits {
-    frame_bytes: 100,
-    request_bytes: 100,
-    entry_bytes: 60,
-    encoder: ValueForm::Positional.encoder(),
+    frame_bytes: 212,
+    request_bytes: 212,
+    entry_bytes: 115,
 };
 
 fn log_id(term: u64, index: u64) -> LogId<u64> {
@@ -64,10 +63,12 @@ fn append_frames_match_golden_bytes() {
     let frame = whole(&request);
     assert_eq!(
         hex(&frame),
-        "0b00000004020101030207010302060600000004020801016107000000040209010262\
-         63"
+        "0b00000004020101030207010302063d0000000082a66c6f675f696482a96c65616465725f696482a4746572\
+         6d04a76e6f64655f696402a5696e64657808a77061796c6f616481a64e6f726d616ca1613e0000000082a66c\
+         6f675f696482a96c65616465725f696482a47465726d04a76e6f64655f696402a5696e64657809a77061796c\
+         6f616481a64e6f726d616ca26263"
     );
-    let back = decode_append::<TestConfig>(&frame, ValueForm::Positional.into()).unwrap();
+    let back = decode_append::<TestConfig>(&frame, EntryDecoder::default()).unwrap();
     assert_eq!(
         (back.vote, back.prev_log_id),
         (request.vote, request.prev_log_id)
@@ -92,18 +93,18 @@ fn a_heartbeat_is_an_append_without_entries() {
 #[test]
 fn oversized_request_reports_how_many_entries_fit() {
     let texts = |length: usize| "x".repeat(length);
-    // The header takes 15 bytes, and each entry takes 9 bytes plus its text.
-    let (first, at, past) = (texts(40), texts(27), texts(28));
-    assert_eq!(whole(&request(&[&first, &at])).len(), 100);
+    // The header takes 15 bytes, and each entry takes 65 bytes plus its text.
+    let (first, at, past) = (texts(35), texts(32), texts(33));
+    assert_eq!(whole(&request(&[&first, &at])).len(), 212);
     let frame = encode_append(&request(&[&first, &past]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
-    // Without its length prefix, an entry takes 5 bytes plus its text.
+    // Without its length prefix and its tag, an entry takes 60 bytes plus its text.
     whole(&request(&[&texts(55)]));
     let frame = encode_append(&request(&[&texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
     let AppendFrame::Unsendable(UnsendableEntry::TooLarge(entry)) = frame else {
         panic!("{frame:?}");
     };
-    assert_eq!((entry.index, entry.size, entry.limit), (8, 61, 60));
+    assert_eq!((entry.index, entry.size, entry.limit), (8, 116, 115));
     let frame = encode_append(&request(&["a", &texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
 }
@@ -153,13 +154,16 @@ fn meta() -> SnapshotMeta<u64, EmptyNode> {
 #[test]
 fn snapshot_messages_match_golden_bytes() {
     let head = SnapshotHead::new(Vote::new_committed(4, 2), meta(), 1_000, 500);
-    let bytes = encode(&head).unwrap();
+    let bytes = wire::encode_head(&head).unwrap();
     assert_eq!(
         hex(&bytes),
-        "040201010402090101020101020102020102017\
-         3fbe803fbf401"
+        "0086a4766f746582a96c65616465725f696482a47465726d04a76e6f64655f696402a9636f6d6d6974746564\
+         c3ab6c6173745f6c6f675f696482a96c65616465725f696482a47465726d04a76e6f64655f696402a5696e64\
+         657809af6c6173745f6d656d6265727368697082a66c6f675f696482a96c65616465725f696482a47465726d\
+         01a76e6f64655f696402a5696e64657801aa6d656d6265727368697082a7636f6e6669677391920102a56e6f\
+         6465738201800280ab736e617073686f745f6964a173a66c656e677468cd03e8a66f6666736574cd01f4"
     );
-    let back = SnapshotHead::<u64, EmptyNode>::decode(&bytes, ValueForm::Positional).unwrap();
+    let back = SnapshotHead::<u64, EmptyNode>::decode(&bytes).unwrap();
     assert_eq!(back.into_parts(), (Vote::new_committed(4, 2), meta()));
 
     let question = SnapshotOfferRequest {
@@ -187,15 +191,15 @@ fn implausible_messages_are_refused() {
     let mut gap = request(&["a", "b"]);
     gap.entries[1].log_id.index = 10;
     assert!(
-        decode_append::<TestConfig>(&whole(&gap), ValueForm::Positional.into()).is_err(),
+        decode_append::<TestConfig>(&whole(&gap), EntryDecoder::default()).is_err(),
         "a gap"
     );
     let mut candidate = request(&[]);
     candidate.vote = Vote::new(4, 2);
-    assert!(decode_append::<TestConfig>(&whole(&candidate), ValueForm::Positional.into()).is_err());
+    assert!(decode_append::<TestConfig>(&whole(&candidate), EntryDecoder::default()).is_err());
     let mut empty = request(&["a"]);
     empty.entries[0].payload = EntryPayload::Membership(Membership::new(vec![BTreeSet::new()], ()));
-    assert!(decode_append::<TestConfig>(&whole(&empty), ValueForm::Positional.into()).is_err());
+    assert!(decode_append::<TestConfig>(&whole(&empty), EntryDecoder::default()).is_err());
 
     let leader = VoteRequest::new(Vote::new_committed(5, 3), None);
     assert!(
@@ -205,8 +209,7 @@ fn implausible_messages_are_refused() {
     for (term, offset) in [(3, 0), (4, 1_001)] {
         let head = SnapshotHead::new(Vote::new_committed(term, 2), meta(), 1_000, offset);
         assert!(
-            SnapshotHead::<u64, EmptyNode>::decode(&encode(&head).unwrap(), ValueForm::Positional)
-                .is_err()
+            SnapshotHead::<u64, EmptyNode>::decode(&wire::encode_head(&head).unwrap()).is_err()
         );
     }
 }
@@ -252,11 +255,11 @@ fn response_is_validated_against_the_sent_range() {
 proptest::proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        drop(decode_append::<TestConfig>(&bytes, ValueForm::Positional.into()));
+        drop(decode_append::<TestConfig>(&bytes, EntryDecoder::default()));
         drop(AppendReply::<u64>::decode(&bytes));
         drop(VoteRequestBody::<u64>::decode(&bytes));
         drop(VoteReply::<u64>::decode(&bytes));
-        drop(SnapshotHead::<u64, EmptyNode>::decode(&bytes, ValueForm::Positional));
+        drop(SnapshotHead::<u64, EmptyNode>::decode(&bytes));
         drop(SnapshotOfferRequest::<u64>::decode(&bytes));
         drop(SnapshotOfferReply::<Vote<u64>>::decode(&bytes));
         drop(RaftCodec::decode::<SnapshotReply<u64>>(&bytes));

@@ -31,21 +31,16 @@ pub(super) use openraft09::{LogId, Vote};
 /// The method numbers that identify openraft 0.9 messages. Each number is 32 higher than the number
 /// of the same method for openraft 0.10.
 pub(super) mod method {
-    /// A stream of append requests, which replicates log entries.
-    pub(crate) const APPEND: u16 = 33;
     /// An append without entries, sent as a call on the Control lane.
     pub(crate) const HEARTBEAT: u16 = 34;
     /// A vote request, sent as a call on the Control lane.
     pub(crate) const VOTE: u16 = 35;
-    /// A snapshot, sent as a transfer on the Snapshot lane.
-    pub(crate) const SNAPSHOT: u16 = 38;
     /// A call on the Control lane that asks how much of a snapshot the receiver already has.
     pub(crate) const SNAPSHOT_OFFER: u16 = 39;
-    /// Like [`APPEND`], but entries are encoded with field names.
-    pub(crate) const APPEND_NAMED: u16 = 40;
-    /// Like [`SNAPSHOT`], but the header, which contains the application's `Node` values, is
-    /// encoded with field names.
-    pub(crate) const SNAPSHOT_NAMED: u16 = 41;
+    /// A stream of append requests, which replicates log entries.
+    pub(crate) const APPEND: u16 = 40;
+    /// A snapshot, sent as a transfer on the Snapshot lane.
+    pub(crate) const SNAPSHOT: u16 = 41;
 }
 
 /// The vote, leader ID and log ID types of openraft 0.9, for the node ID type `I`.
@@ -67,7 +62,6 @@ impl<I: NodeId> RaftTypes for Ids<I> {
 
     const SNAPSHOT_OFFER: u16 = method::SNAPSHOT_OFFER;
     const SNAPSHOT: u16 = method::SNAPSHOT;
-    const SNAPSHOT_NAMED: u16 = method::SNAPSHOT_NAMED;
 
     fn is_leader(vote: &Vote<I>) -> bool {
         vote.is_committed()

@@ -41,8 +41,8 @@ impl<I: NodeId, N: Node> SnapshotHead<I, N> {
     }
 
     /// Decodes a header and checks that a correct leader could have sent it.
-    pub(crate) fn decode(bytes: &[u8], form: ValueForm) -> Result<Self, WireError> {
-        let head: Self = decode_value(form, bytes)?;
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let head: Self = decode_value(ValueForm::Named, bytes)?;
         check_snapshot::<Ids<I>>(&head.vote, head.last_log_id.as_ref())?;
         let membership = head.last_membership.membership();
         check_voters(membership.get_joint_config(), |id| {

@@ -12,8 +12,7 @@ use super::digest::{digest, has_digest};
 use super::encoding::Encoding;
 use super::ignored::check_decoded;
 use super::probe::is_verbatim;
-use super::{Captured, ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists, named};
-use crate::frame::PROTOCOL_VERSION;
+use super::{Captured, ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists};
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
@@ -40,18 +39,16 @@ impl ValueEncoder {
         bytes_max: usize,
         into: &mut BytesMut,
     ) -> Result<(usize, EntryEncoding), CodecError> {
-        if self.packs_lists {
-            let start = into.len();
-            let original = digest(value, usize::MAX)?;
-            let written = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into);
-            if let Some(size) = written
-                && decode_entry_value::<T>(self.form, &into[start..])
-                    .is_ok_and(|decoded| has_digest(&decoded, original))
-            {
-                return Ok((size, EntryEncoding::Lists));
-            }
-            into.truncate(start);
+        let start = into.len();
+        let original = digest(value, usize::MAX)?;
+        let written = self.write_entry_as(EntryEncoding::Lists, value, bytes_max, into);
+        if let Some(size) = written
+            && decode_entry_value::<T>(self.form, &into[start..])
+                .is_ok_and(|decoded| has_digest(&decoded, original))
+        {
+            return Ok((size, EntryEncoding::Lists));
         }
+        into.truncate(start);
 
         let (encoded, encoding) = self.choose(value, bytes_max, into);
         let (size, _) = encoded?;
@@ -88,7 +85,7 @@ impl ValueEncoder {
 /// Appends a log entry or its command for a log store. The result is longer than `bytes_max` if the value
 /// has no shorter encoding. This function is public only so that Quicraft's other crates can use it.
 ///
-/// A value of up to 16 MiB is written in a format that Quicraft 0.1.5 can read. A larger value is
+/// A value of up to 16 MiB is written without packed lists. A larger value is
 /// encoded as in an append frame, so that it takes no more room than when it was replicated.
 ///
 /// # Errors
@@ -99,7 +96,7 @@ pub fn encode_stored_entry<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
     into: &mut BytesMut,
 ) -> Result<(), CodecError> {
-    let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
+    let encoder = ValueEncoder::FOR_ENTRIES;
     let plain = Encoding::MessagePack;
     if is_verbatim(value) {
         let written = encoder.write_as(plain, value, bytes_max, into);
@@ -135,24 +132,11 @@ pub fn decode_entry_value<T: DeserializeOwned>(
 }
 
 /// Decodes the entries that one leader sends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryDecoder {
-    pub(crate) form: ValueForm,
-    /// Whether the leader [may have written](crate::raft_common::ambiguous_bytes) a list as a byte string.
-    pub(crate) refuses_ambiguous_bytes: bool,
     /// Whether the leader runs a later release, whose commands may have fields that this one lacks.
     /// This node would store such a command without them, and might replicate it like that.
     pub(crate) refuses_ignored_data: bool,
-}
-
-impl From<ValueForm> for EntryDecoder {
-    fn from(form: ValueForm) -> Self {
-        Self {
-            form,
-            refuses_ambiguous_bytes: false,
-            refuses_ignored_data: false,
-        }
-    }
 }
 
 impl EntryDecoder {
@@ -161,26 +145,9 @@ impl EntryDecoder {
         self,
         bytes: &[u8],
     ) -> Result<T, CodecError> {
-        let value = decode_entry_value(self.form, bytes)?;
-        if self.refuses_ignored_data && self.form == ValueForm::Named && !is_verbatim(&value) {
+        let value = decode_entry_value(ValueForm::Named, bytes)?;
+        if self.refuses_ignored_data && !is_verbatim(&value) {
             check_entry(bytes, &value)?;
-        }
-        if !self.refuses_ambiguous_bytes || self.form != ValueForm::Named {
-            return Ok(value);
-        }
-
-        let [PLAIN, plain @ ..] = bytes else {
-            return Ok(value);
-        };
-        if is_verbatim(&value) || !named::has_byte_string(plain) {
-            return Ok(value);
-        }
-
-        // Decode the entry again as if its byte strings were lists, and compare the results.
-        if let Ok(with_lists) = lists::decode_byte_strings_as_lists::<T>(plain)
-            && !has_digest(&with_lists, digest(&value, usize::MAX)?)
-        {
-            return Err(CodecError::Decode(Box::new(AmbiguousBytes)));
         }
         Ok(value)
     }
@@ -202,19 +169,4 @@ fn unpack_lists(bytes: &[u8]) -> Result<Option<BytesMut>, CodecError> {
     let mut plain = BytesMut::from(&[PLAIN][..]);
     Encoding::MessagePack.encode(&lists::decode::<Captured>(value)?, &mut plain)?;
     Ok(Some(plain))
-}
-
-/// The error for an entry that decodes to a different value if its byte strings are read as lists.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "protocol version 8 does not say whether a byte string is a list; no action is needed, because \
-     the leader sends the entry again without that ambiguity"
-)]
-pub(crate) struct AmbiguousBytes;
-
-impl AmbiguousBytes {
-    /// Returns whether [`EntryDecoder::decode`] has failed with this error.
-    pub(crate) fn has_caused(error: &CodecError) -> bool {
-        matches!(error, CodecError::Decode(source) if source.is::<Self>())
-    }
 }

@@ -176,19 +176,6 @@ pub(super) fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
     }
 }
 
-/// Returns whether the valid MessagePack in `bytes` contains a byte string.
-pub(super) fn has_byte_string(mut bytes: &[u8]) -> bool {
-    while let Some(&marker) = bytes.split_off_first() {
-        let marker = Marker::from_u8(marker);
-        if matches!(marker, Marker::Bin8 | Marker::Bin16 | Marker::Bin32) {
-            return true;
-        }
-        let (data_length, _) = read_lengths(marker, &mut bytes).unwrap_or_default();
-        bytes = bytes.get(data_length..).unwrap_or_default();
-    }
-    false
-}
-
 /// Skips one value at nesting level `depth`.
 pub(super) fn skip_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
     let &[marker] = take(rest)?;

@@ -32,7 +32,6 @@ pub(crate) struct Verified {
 struct Run {
     /// The digest of the vote of the leader whose log has the entries.
     vote: u64,
-    encoder: ValueEncoder,
     encoding: EntryEncoding,
     indexes: Range<u64>,
 }
@@ -75,16 +74,16 @@ impl LeaderLog {
     /// [`ValueEncoder::encode`].
     pub(crate) fn write<T: Serialize + DeserializeOwned>(
         &self,
-        encoder: ValueEncoder,
         index: u64,
         value: &T,
         bytes_max: usize,
         into: &mut BytesMut,
     ) -> Result<usize, CodecError> {
+        let encoder = ValueEncoder::FOR_ENTRIES;
         let known = if probe::is_verbatim(value) {
             Some(EntryEncoding::General(Encoding::MessagePack))
         } else {
-            self.encoding_of(encoder, index)
+            self.encoding_of(index)
         };
         if let Some(encoding) = known {
             let written = encoder.write_entry_as(encoding, value, bytes_max, into);
@@ -94,22 +93,22 @@ impl LeaderLog {
         }
 
         let (size, encoding) = encoder.choose_for_entry(value, bytes_max, into)?;
-        self.record(encoder, index, encoding);
+        self.record(index, encoding);
         Ok(size)
     }
 
-    fn encoding_of(&self, encoder: ValueEncoder, index: u64) -> Option<EntryEncoding> {
+    fn encoding_of(&self, index: u64) -> Option<EntryEncoding> {
         let leader = self.0.as_ref()?;
         let latest = lock(&leader.verified.run);
         let run = latest.as_ref()?;
-        if run.indexes.contains(&index) && run.vote == leader.vote && run.encoder == encoder {
+        if run.indexes.contains(&index) && run.vote == leader.vote {
             Some(run.encoding)
         } else {
             None
         }
     }
 
-    fn record(&self, encoder: ValueEncoder, index: u64, encoding: EntryEncoding) {
+    fn record(&self, index: u64, encoding: EntryEncoding) {
         let Some(leader) = &self.0 else {
             return;
         };
@@ -123,14 +122,13 @@ impl LeaderLog {
             if index < run.indexes.end {
                 return;
             }
-            if index == run.indexes.end && run.encoder == encoder && run.encoding == encoding {
+            if index == run.indexes.end && run.encoding == encoding {
                 run.indexes.end = end;
                 return;
             }
         }
         *latest = Some(Run {
             vote: leader.vote,
-            encoder,
             encoding,
             indexes: index..end,
         });
@@ -144,7 +142,6 @@ mod tests {
     use serde::{Deserialize, Deserializer};
 
     use super::*;
-    use crate::frame::PROTOCOL_VERSION;
     use crate::raft_common::host_value::{ValueForm, decode_entry_value};
 
     thread_local! {
@@ -163,13 +160,11 @@ mod tests {
         }
     }
 
-    const ENCODER: ValueEncoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
-
     /// Sends the entries at `indexes` as the leader of `term`, and returns how many were verified.
     fn verifications(verified: &Arc<Verified>, term: u64, indexes: Range<u64>) -> u32 {
         let log = LeaderLog::new(verified, &term);
         for index in indexes {
-            let written = log.write(ENCODER, index, &Counted(7), 100, &mut BytesMut::new());
+            let written = log.write(index, &Counted(7), 100, &mut BytesMut::new());
             assert_eq!(written.unwrap(), 1);
         }
         DECODED.take()
@@ -191,8 +186,7 @@ mod tests {
         let values = [Some(Some(1)), Some(None), Some(None), None::<Option<u8>>];
         for index in [0_u8, 1, 2, 1, 2, 3, 0, 1] {
             let (value, mut bytes) = (values[usize::from(index)], BytesMut::new());
-            log.write(ENCODER, index.into(), &value, 100, &mut bytes)
-                .unwrap();
+            log.write(index.into(), &value, 100, &mut bytes).unwrap();
             let decoded = decode_entry_value::<Option<Option<u8>>>(ValueForm::Named, &bytes);
             assert_eq!(decoded.unwrap(), value);
         }

@@ -37,8 +37,7 @@ impl RaftTypes for TestIds {
     type LogId = u64;
 
     const SNAPSHOT_OFFER: u16 = 7;
-    const SNAPSHOT: u16 = 6;
-    const SNAPSHOT_NAMED: u16 = 9;
+    const SNAPSHOT: u16 = 9;
 
     fn is_leader(_: &u64) -> bool {
         true

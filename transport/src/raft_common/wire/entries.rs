@@ -6,10 +6,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{WireError, check_leader_vote, decode};
-use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
-use crate::raft_common::host_value::{AmbiguousBytes, LeaderLog, ValueEncoder};
+use crate::raft_common::host_value::LeaderLog;
 use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 
@@ -28,7 +27,7 @@ pub(crate) struct AppendHead<C: RaftTypes> {
     pub(crate) leader_commit: Option<C::LogId>,
 }
 
-/// The size limits and entry encoding for append frames sent to one peer.
+/// The size limits for append frames sent to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameLimits {
     /// The maximum size of a frame body in bytes.
@@ -37,8 +36,6 @@ pub(crate) struct FrameLimits {
     pub(crate) request_bytes: usize,
     /// The maximum size of an encoded entry in bytes.
     pub(crate) entry_bytes: usize,
-    /// The encoder for the entries.
-    pub(crate) encoder: ValueEncoder,
 }
 
 impl FrameLimits {
@@ -50,12 +47,10 @@ impl FrameLimits {
     /// further until that entry is replicated.
     pub(crate) fn of(peer: &Peer) -> Self {
         let request_bytes = peer.request_bytes_max();
-        let version = peer.version().unwrap_or(PROTOCOL_VERSION);
         Self {
             frame_bytes: peer.frame_bytes_max(),
             request_bytes,
             entry_bytes: request_bytes.saturating_sub(HEAD_BYTES_MAX),
-            encoder: ValueEncoder::for_version(version).for_entries(version),
         }
     }
 
@@ -74,7 +69,7 @@ impl FrameLimits {
         value: &T,
         body: &mut BytesMut,
     ) -> Result<usize, CodecError> {
-        log.write(self.encoder, index, value, self.entry_bytes, body)
+        log.write(index, value, self.entry_bytes, body)
     }
 }
 
@@ -182,8 +177,6 @@ pub(crate) fn decode_head<C: RaftTypes>(
 ///
 /// If the application cannot decode an entry, this returns the entries before it, so that the log
 /// advances as far as possible. If the very first entry cannot be decoded, this returns an error.
-/// An [`AmbiguousBytes`] error is returned for an entry at any position, because the leader must
-/// receive that refusal, and it reads no further responses after a partial success.
 pub(crate) fn decode_entries<E>(
     mut body: &[u8],
     prev_index: Option<u64>,
@@ -204,7 +197,7 @@ pub(crate) fn decode_entries<E>(
         }
         let entry = match decode(split_part(&mut body)?) {
             Ok(entry) => entry,
-            Err(error) if !entries.is_empty() && !AmbiguousBytes::has_caused(&error) => break,
+            Err(_) if !entries.is_empty() => break,
             Err(source) => {
                 let index = next_index.unwrap_or(u64::MAX);
                 return Err(WireError::Entry { index, source });

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{Codec, CodecError, RaftCodec};
-use super::host_value::ValueEncoder;
+use super::host_value::{ValueForm, encode_value};
 use super::openraft_version::RaftTypes;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
@@ -54,14 +54,11 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
     Ok(bytes.freeze())
 }
 
-/// Encodes the header of a snapshot transfer with `encoder`. The header contains the
+/// Encodes the header of a snapshot transfer. The header contains the
 /// application's `Node` type, so it is encoded in the same way as other application values.
-pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
-    head: &T,
-    encoder: ValueEncoder,
-) -> Result<Bytes, CodecError> {
+pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(head: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::with_capacity(256);
-    encoder.encode(head, CODEC_INPUT_BYTES_MAX, &mut bytes)?;
+    encode_value(head, ValueForm::Named, CODEC_INPUT_BYTES_MAX, &mut bytes)?;
     Ok(bytes.freeze())
 }
 

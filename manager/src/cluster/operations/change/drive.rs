@@ -17,17 +17,15 @@ use tokio::time::{Instant, sleep};
 use super::{ChangeOptions, ChangeReport, GroupChange};
 use crate::cluster::operations::joining;
 use crate::cluster::replicas::Replicas;
+use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::cluster::settings::releases;
 use crate::cluster::{AskError, Cluster};
 use crate::data::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
 use crate::data::error::{ClusterError, cause};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::plan::joint::{VoteChange, Way, choose};
-use crate::requests::control::{Close, at_most, is_before, is_outdated, method};
+use crate::requests::control::{Close, at_most, method};
 use crate::{Event, GroupName, OperationError};
-
-/// The first protocol version in which a leader can be asked to leave the votes alone.
-const PREPARE_SINCE: u16 = 8;
 
 /// The role that a membership change should give a node in each of its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +104,7 @@ impl<'a> Change<'a> {
 
     /// Returns an up-to-date meta state.
     pub(in crate::cluster) async fn current_state(&self) -> Result<Arc<MetaState>, ClusterError> {
-        self.cluster.current_state(self.options.deadline).await
+        switched_state(self.cluster, self.options.deadline).await
     }
 
     /// Notifies the observer that `step` is starting.
@@ -439,7 +437,9 @@ impl<'a> Change<'a> {
                     }
                     Way::Later => return Ok(Next::Deferred),
                 }
-            } else if self.must_keep_votes(group, &next) {
+            } else if self.may_change_jointly(group) {
+                // If another caller takes this step first, the leader would otherwise go on to change a
+                // vote by itself.
                 request = StepRequest::Prepare;
             }
             match ChangeStep::of(&next.step) {
@@ -477,36 +477,19 @@ impl<'a> Change<'a> {
         Next::Took(ChangeStep::AwaitLag)
     }
 
-    /// Returns whether several votes of `group` may have to change together, and can.
+    /// Returns whether several votes of `group` may have to change together.
     fn may_change_jointly(&self, group: &GroupName) -> bool {
         let state = self.cluster.meta.state();
-        let members = state
+        let mut members = state
             .groups
             .get(group)
             .into_iter()
             .flat_map(|record| record.voters.union(&record.learners));
-        let has_exchange = members
-            .clone()
-            .any(|&member| member != self.node && state.is_losing_vote(group, member));
-        let may_be_needed = has_exchange
+        let has_exchange =
+            members.any(|&member| member != self.node && state.is_losing_vote(group, member));
+        has_exchange
             || state.replica_move(group).is_some()
-            || state.spread_settings(group).is_some();
-        if !may_be_needed {
-            return false;
-        }
-
-        let transport = self.cluster.transport();
-        members
-            .chain([&self.node])
-            .all(|&member| !is_outdated(transport, member))
-    }
-
-    /// Returns whether the leader must be told to keep the votes as they are. If another caller takes
-    /// the step `next` first, the leader would otherwise go on to change a vote by itself.
-    fn must_keep_votes(&self, group: &GroupName, next: &Changed) -> bool {
-        let mut members = next.voters.iter().chain(&next.learners);
-        self.may_change_jointly(group)
-            && !members.any(|&member| is_before(self.cluster.transport(), member, PREPARE_SINCE))
+            || state.spread_settings(group).is_some()
     }
 
     /// Chooses the way to take the step `next`, which changes the node's vote.

@@ -1,7 +1,4 @@
 //! Records the beginning, the stages and the end of an [operation](crate::operations).
-//!
-//! A cluster that cannot record operations yet gets the commands of each stage one by one instead.
-//! The code that carries an operation out is the same in both cases.
 
 use std::slice::from_ref;
 
@@ -25,8 +22,8 @@ type Check = for<'a> fn(
 ) -> BoxFuture<'a, Result<(), ClusterError>>;
 
 impl Change<'_> {
-    /// Begins the operation `intent`, or attaches to it if it is already in progress.
-    pub(in crate::cluster) async fn begin(&mut self, intent: &Intent) -> Result<(), ClusterError> {
+    /// Begins the operation `intent`, or attaches to it if it is already in progress. Returns its ID.
+    pub(in crate::cluster) async fn begin(&mut self, intent: &Intent) -> Result<u64, ClusterError> {
         self.begin_if(intent, |_, _, _| Box::pin(async { Ok(()) }))
             .await
     }
@@ -37,7 +34,7 @@ impl Change<'_> {
         &mut self,
         intent: &Intent,
         check: Check,
-    ) -> Result<(), ClusterError> {
+    ) -> Result<u64, ClusterError> {
         let mut state = self.current_state().await?;
         // A node must be able to drain itself before it stops, and needs no plan for that.
         if !matches!(intent, Intent::Drain { .. }) {
@@ -46,11 +43,8 @@ impl Change<'_> {
         self.check_replicas(&state, intent)?;
 
         let commands = intent.commands(Stage::Begun, &state)?;
-        while self.operation.is_none() {
+        loop {
             check(self, &state, intent).await?;
-            if !state.records_operations() {
-                return self.record_each(commands).await;
-            }
             let seen = state.operations.last_id;
             if state.operations.begun(seen, intent).is_none() {
                 let begin = OperationCommand::Begin {
@@ -66,9 +60,11 @@ impl Change<'_> {
             if operation.is_none() && operations.last_id == seen {
                 operation = operations.counterpart(intent);
             }
-            self.operation = operation.map(|operation| operation.id);
+            if let Some(operation) = operation {
+                self.operation = Some(operation.id);
+                return Ok(operation.id);
+            }
         }
-        Ok(())
     }
 
     /// Refuses to plan from this node's cluster state if that state is disputed and another voter's
@@ -137,14 +133,13 @@ impl Change<'_> {
         from: Stage,
         to: Stage,
     ) -> Result<(), ClusterError> {
+        let Some(id) = self.operation else {
+            debug_assert!(false, "only an operation that has begun has stages");
+            return Ok(());
+        };
         let commands = intent.commands(to, &self.cluster.meta.state())?;
-        match self.operation {
-            Some(id) => {
-                let advance = OperationCommand::Advance { id, from, to };
-                self.record_stage(&commands, advance).await
-            }
-            None => self.record_each(commands).await,
-        }
+        let advance = OperationCommand::Advance { id, from, to };
+        self.record_stage(&commands, advance).await
     }
 
     /// Moves the operation to the stage `to`, from whichever stage it has reached.
@@ -230,13 +225,10 @@ const fn step_of(command: &MetaCommand) -> ChangeStep {
 /// progress.
 pub(in crate::cluster) async fn supervise<T>(
     cluster: &Cluster,
-    id: Option<u64>,
+    id: u64,
     work: impl Future<Output = Result<T, ClusterError>>,
 ) -> Result<T, ClusterError> {
     let work = Box::pin(work);
-    let Some(id) = id else {
-        return work.await;
-    };
     let _reported = cluster.peers().carry_out(id);
     let mut changes = cluster.meta.changes();
     let aborted = async {

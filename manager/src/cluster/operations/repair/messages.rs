@@ -1,4 +1,4 @@
-//! The messages of a repair, in each protocol version (protocol rule M18).
+//! The messages of a repair (protocol rule M18).
 //!
 //! The reason why a replica was not inspected is sent as text, which this module parses.
 
@@ -9,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cluster::{AskError, Cluster};
-use crate::data::meta::operations::FINAL_REPAIRS_SINCE;
 use crate::group::NewestLogs;
 use crate::plan::repair::ReplicaState;
-use crate::requests::control::{is_before, method};
+use crate::requests::control::method;
 
 /// The text of [`NotInspected::TakingOver`] on the wire.
 const TAKING_OVER: &str = "it is taking the group over";
@@ -58,8 +57,7 @@ pub(crate) struct Inspect {
     pub(crate) positions: BTreeMap<u64, Vec<Bytes>>,
 }
 
-/// The response to [`Inspect`]. Since protocol version 8, [`Inspection::outvoted`] follows it on
-/// the wire.
+/// The response to [`Inspect`]. [`Inspection::outvoted`] follows it on the wire.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Inspection {
     /// A lost node that can still reach this node. No replica is inspected in that case.
@@ -68,19 +66,13 @@ pub(crate) struct Inspection {
     pub(crate) replicas: BTreeMap<u64, Result<Inspected, NotInspected>>,
 }
 
-/// A request to take over the groups for which a repair has chosen this node. Since protocol
-/// version 8, the [`NewestLogs`] of each group follow it on the wire.
+/// A request to take over the groups for which a repair has chosen this node. The
+/// [`NewestLogs`] of each group follow it on the wire.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TakeOver {
     pub(crate) operation: u64,
     /// The position at which each replica was inspected, by group ID.
     pub(crate) positions: BTreeMap<u64, Bytes>,
-}
-
-/// Returns whether the link to `node` uses the message formats of protocol version 7. If the link's
-/// version changes before the request is sent, decoding fails and the repair retries.
-fn has_old_messages(cluster: &Cluster, node: u64) -> bool {
-    is_before(cluster.transport(), node, FINAL_REPAIRS_SINCE)
 }
 
 impl Inspect {
@@ -90,9 +82,6 @@ impl Inspect {
         node: u64,
         deadline: Instant,
     ) -> Result<Inspection, AskError> {
-        if has_old_messages(cluster, node) {
-            return cluster.ask(node, method::INSPECT, self, deadline).await;
-        }
         let (mut inspection, outvoted): (Inspection, BTreeSet<u64>) =
             cluster.ask(node, method::INSPECT, self, deadline).await?;
         for (id, replica) in &mut inspection.replicas {
@@ -123,9 +112,6 @@ impl TakeOver {
         node: u64,
         deadline: Instant,
     ) -> Result<(), AskError> {
-        if has_old_messages(cluster, node) {
-            return cluster.ask(node, method::TAKE_OVER, self, deadline).await;
-        }
         let request = (self, newest);
         cluster
             .ask(node, method::TAKE_OVER, &request, deadline)

@@ -47,8 +47,6 @@ use crate::group::NewestLogs;
 use crate::node::many::each_group;
 use crate::requests::control::{at_most, method};
 
-const NOT_SWITCHED: &str = "the cluster has not switched to protocol version 7; recover it instead";
-
 fn refused(reason: impl ToString) -> ClusterError {
     ClusterError::NotRepaired {
         reason: reason.to_string(),
@@ -98,8 +96,6 @@ async fn read_backup(
     node: u64,
 ) -> Result<Vec<GroupHead>, Unread> {
     let cluster = &membership.cluster;
-    // Use a long timeout, because a node of version 0.1.4 responds only after it has read the whole
-    // file.
     let deadline = Instant::now() + cluster.config().change_timeout;
     if node == cluster.me() {
         return membership.repairs.backup_contents(id, deadline).await;
@@ -145,12 +141,9 @@ pub(crate) async fn repair(
     loop {
         let mut change = membership.change(cluster.me(), options);
         let state = change.current_state().await?;
-        change
+        let id = change
             .begin(&state.with_running_repair(request.clone()))
             .await?;
-        let Some(id) = change.operation else {
-            return Err(refused(NOT_SWITCHED));
-        };
         let result = Box::pin(membership.resume(id, options)).await;
         // If a repair of more nodes has cancelled and replaced this one, loop to join that repair.
         if cluster.meta.state().operations.outcome(id) != Some(&Outcome::Cancelled) {
@@ -179,7 +172,7 @@ async fn rebuild_failed_replica(
     match membership.change(node, options).begin(&intent).await {
         // Ignore a refusal. The repair later reports that it cannot help this group.
         Err(ClusterError::Refused(_)) => Ok(()),
-        recorded => recorded,
+        recorded => recorded.map(drop),
     }
 }
 

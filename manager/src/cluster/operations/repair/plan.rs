@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 use super::backups::Unread;
 use super::survey::{Connection, Findings, Obstacle, Survey};
-use super::{NOT_SWITCHED, backup_of, read_backup, refused, request};
+use super::{backup_of, read_backup, refused, request};
 use crate::cluster::Membership;
+use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::data::backup::GroupHead;
 use crate::data::data_loss::RepairReport;
 use crate::data::error::ClusterError;
@@ -44,11 +45,8 @@ pub(super) async fn plan_within(
     slow_backup: SlowBackup,
 ) -> Result<RepairReport, ClusterError> {
     let cluster = &*membership.cluster;
-    let current = cluster.current_state(at_most(deadline, cluster.config().step_timeout));
+    let current = switched_state(cluster, at_most(deadline, cluster.config().step_timeout));
     let mut state = MetaState::clone(&*current.await?);
-    if !state.records_operations() {
-        return Err(refused(NOT_SWITCHED));
-    }
 
     let request = request(cluster, nodes, backup)?;
     let joined = state
@@ -91,18 +89,7 @@ pub(super) async fn plan_within(
         is_final: false,
         backup: &backup,
     };
-    // Repeat the survey for a while before refusing, because a replica may be opening, and a link
-    // to a node that has just died takes a moment to close.
-    let patience = deadline.min(cluster.ask_deadline());
-    let mut findings = survey.run().await;
-    while let Some(reason) = objection(&findings) {
-        if Instant::now() >= patience {
-            return Err(refused(reason));
-        }
-        cluster.pause().await;
-        findings = survey.run().await;
-    }
-
+    let findings = survey_until_settled(&survey, deadline).await?;
     for lost in findings.lost {
         report.groups.push(lost.report);
     }
@@ -112,12 +99,39 @@ pub(super) async fn plan_within(
     Ok(report)
 }
 
+/// Repeats `survey` until nothing speaks against a repair, or until waiting longer is pointless.
+async fn survey_until_settled(
+    survey: &Survey<'_>,
+    deadline: Instant,
+) -> Result<Findings, ClusterError> {
+    let cluster = survey.cluster;
+    // A replica may be opening.
+    let mut patience = cluster.ask_deadline();
+    loop {
+        let findings = survey.run().await;
+        let Some(reason) = objection(&findings) else {
+            return Ok(findings);
+        };
+        // No fixed time is long enough for the links of a dead node to close, because their timeout
+        // grows with the round-trip time. Keep waiting for as long as the node does not respond.
+        if let Some(Connection { lost, .. }) = findings.connected {
+            let table = cluster.monitor.refresh([lost], deadline).await;
+            if !table.is_up(lost) {
+                patience = cluster.ask_deadline();
+            }
+        }
+        if Instant::now() >= patience.min(deadline) {
+            return Err(refused(reason));
+        }
+        cluster.pause().await;
+    }
+}
+
 /// Returns the reason why a repair should not begin now, if there is one.
 fn objection(findings: &Findings) -> Option<String> {
     if let Some(Connection { lost, survivor }) = findings.connected {
         return Some(format!(
-            "node {lost} is still connected to node {survivor}; if node {lost} has just failed, \
-             try again in a few seconds, and if it is running, remove it instead"
+            "node {lost} is still connected to node {survivor}; stop it, or remove it instead"
         ));
     }
     if let Some(reason) = findings.reason_for(Obstacle::Passing) {

@@ -135,12 +135,8 @@ impl Survey<'_> {
                     findings.skipped.push(undecided(name, node, &cause, wait));
                 }
                 Verdict::Lost(failed) => {
-                    // Avoid outvoted replicas only from protocol version 8 on. Before that, a
-                    // source with an older log would not overwrite the more recent log of an
-                    // outvoted replica.
-                    let avoids_outvoted = self.state.has_final_repairs();
                     let backup = backups.get(&record.id).copied();
-                    let candidates = replicas.candidates(record, &table, backup, avoids_outvoted);
+                    let candidates = replicas.candidates(record, &table, backup);
                     let mut lost = replicas.describe(name, &candidates);
                     let loss = Loss {
                         failed: &failed,
@@ -199,9 +195,6 @@ impl Survey<'_> {
 
     /// Returns which failed replica of the group `name` the repair may delete.
     fn deletable(&self, name: &GroupName) -> Deletable {
-        if !self.state.has_final_repairs() {
-            return Deletable::Nothing;
-        }
         if !self.is_final {
             return Deletable::Any;
         }
@@ -560,7 +553,6 @@ impl<'a> Replicas<'a> {
         record: &GroupRecord,
         table: &Table,
         backup: Option<&GroupHead>,
-        avoids_outvoted: bool,
     ) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         for (&node, replica) in &self.ranked {
@@ -573,7 +565,7 @@ impl<'a> Replicas<'a> {
                     last_index,
                 },
                 rank: replica.rank,
-                is_outvoted: replica.state.is_outvoted && avoids_outvoted,
+                is_outvoted: replica.state.is_outvoted,
                 is_disputed: table.doubt(node, self.id) == Doubt::Disputed,
                 is_recorded: record.role(node).is_some(),
             });

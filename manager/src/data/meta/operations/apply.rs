@@ -6,10 +6,6 @@ use super::{
 use crate::GroupName;
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup, NodeStanding};
 
-/// The first protocol version in which [`OperationCommand::Create`] has no effect if it leaves out a
-/// member. Before that, a command must have the same effect as on older nodes.
-const CREATE_CHECKS_SINCE: u16 = 9;
-
 impl Operations {
     fn push(&mut self, intent: Intent) -> Result<(), MetaRefusal> {
         if self.running.len() >= RUNNING_MAX {
@@ -76,7 +72,10 @@ impl MetaState {
         command: &OperationCommand,
     ) -> Result<(), MetaRefusal> {
         match command {
-            OperationCommand::Begin { seen, intent } if self.checks_operations() => {
+            OperationCommand::Begin { seen, intent } if !self.checks_operations() => {
+                self.begin_unchecked(*seen, intent)
+            }
+            OperationCommand::Begin { seen, intent } => {
                 let operations = &self.operations;
                 if *seen != operations.last_id || operations.begun(*seen, intent).is_some() {
                     return Ok(());
@@ -88,20 +87,6 @@ impl MetaState {
                 }
                 self.check_overlap(intent)?;
                 self.begin(&self.with_running_repair(intent.clone()))
-            }
-            OperationCommand::Begin { seen, intent } => {
-                let operations = &self.operations;
-                // Ignore a command that is so late that the outcome of an earlier copy of it may
-                // have been forgotten.
-                let is_late = operations.last_id.saturating_sub(*seen) > ENDED_MAX as u64;
-                if is_late
-                    || operations
-                        .since(*seen)
-                        .any(|operation| operation.intent == *intent)
-                {
-                    return Ok(());
-                }
-                self.begin(intent)
             }
             &OperationCommand::Advance { id, from, to } => {
                 let found = self
@@ -126,7 +111,7 @@ impl MetaState {
         }
     }
 
-    fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
+    pub(super) fn begin(&mut self, intent: &Intent) -> Result<(), MetaRefusal> {
         match intent {
             Intent::Drain { node, .. } => {
                 self.joining_or_member_mut(*node)?;
@@ -209,7 +194,7 @@ impl MetaState {
     }
 
     /// Refuses to cancel an operation that can no longer be undone.
-    pub(crate) fn check_cancellation(&self, operation: &Operation) -> Result<(), MetaRefusal> {
+    fn check_cancellation(&self, operation: &Operation) -> Result<(), MetaRefusal> {
         if self.can_cancel(operation) {
             return Ok(());
         }
@@ -287,9 +272,7 @@ impl MetaState {
         let family = first.name.family().to_owned();
         // A node may have been added since the proposer chose the voters. Nothing would give it a
         // replica later, so the proposer has to choose again.
-        if self.protocol >= Some(CREATE_CHECKS_SINCE)
-            && new.iter().any(|group| self.omits_member(group))
-        {
+        if self.checks_new_groups() && new.iter().any(|group| self.omits_member(group)) {
             return Ok(());
         }
         for group in new {

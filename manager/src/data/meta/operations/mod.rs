@@ -6,6 +6,7 @@
 
 mod apply;
 mod intent;
+mod old_rules;
 mod repair;
 #[cfg(test)]
 mod tests;
@@ -16,11 +17,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::intent::{Intent, Stage};
-pub(crate) use self::repair::FINAL_REPAIRS_SINCE;
 pub use self::repair::Repaired;
-use super::{
-    GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding, PROTOCOL_SWITCHES_SINCE,
-};
+use super::{GroupRole, GroupSelection, MetaState, NewGroup, NodeStanding};
 use crate::GroupName;
 
 /// The most operations that can be in progress at a time, including drains.
@@ -28,10 +26,6 @@ pub const RUNNING_MAX: usize = 256;
 
 /// The number of ended operations whose outcomes are kept.
 pub const ENDED_MAX: usize = 64;
-
-/// The first protocol version in which every node checks whether an operation may begin when it
-/// applies the command.
-const CHECKS_SINCE: u16 = 8;
 
 /// The recorded operations of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +82,7 @@ pub enum OperationCommand {
     /// Records an operation and applies its first stage, unless the same operation is in progress.
     /// A repair is a duplicate if the running repair already covers all of its nodes.
     ///
-    /// Since protocol version 8, the command has no effect if any operation has begun after `seen`,
+    /// The command has no effect if any operation has begun after `seen`,
     /// because the proposer's checks did not cover that operation. A node can also be part of only
     /// one addition, removal or replacement.
     Begin {
@@ -238,20 +232,6 @@ impl Operations {
 }
 
 impl MetaState {
-    /// Returns whether the cluster records its [operations](crate::operations). It does so once it
-    /// has [switched](crate::RaftManager::active_protocol) to protocol version 7.
-    #[doc(hidden)]
-    pub fn records_operations(&self) -> bool {
-        self.protocol >= Some(PROTOCOL_SWITCHES_SINCE)
-    }
-
-    /// Returns whether the rules of protocol version 8 for beginning an operation are enforced when
-    /// a command is applied. They are not enforced before the cluster has switched to that version,
-    /// because a command must have the same effect on older nodes.
-    pub(crate) fn checks_operations(&self) -> bool {
-        self.protocol >= Some(CHECKS_SINCE)
-    }
-
     /// Returns whether `node` may vote in the groups of a new family. If the family has no
     /// replication factor, every such node does.
     pub(crate) fn joins_new_groups(&self, node: u64) -> bool {

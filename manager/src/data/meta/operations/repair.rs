@@ -7,11 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::Intent;
 use crate::data::meta::{GroupRole, MetaRefusal, MetaState, NodeStanding};
 
-/// The first protocol version in which a repair is final: it cannot be cancelled, and repeating the
-/// request does not replace it. From this version on, the requests of a repair also name the
-/// outvoted replicas.
-pub(crate) const FINAL_REPAIRS_SINCE: u16 = 8;
-
 /// The record of a group that was continued without its majority, and may have lost writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -23,13 +18,6 @@ pub struct Repaired {
 }
 
 impl MetaState {
-    /// Returns whether the rule that a repair is final is enforced when a command is applied.
-    /// Before protocol version 8, only the proposers enforce the rule, because a command must have
-    /// the same effect on older nodes.
-    pub(crate) fn has_final_repairs(&self) -> bool {
-        self.protocol >= Some(FINAL_REPAIRS_SINCE)
-    }
-
     /// Adds the nodes of the running repair to a new repair `request`. The request also takes over
     /// the running repair's backup, so that the sources stay the same, unless the node that holds
     /// the backup is lost too.

@@ -166,7 +166,7 @@ fn faults_of(kind: Kind, features: Features) -> [Vec<Weighted>; 2] {
     let required: [(bool, Weighted); 10] = [
         (features.has_releases, (7, G::switch_release)),
         (features.changes_shards, (3, G::change_shards)),
-        (features.first_protocol.is_some(), (5, G::upgrade_protocol)),
+        (features.has_old_protocol, (5, G::upgrade_protocol)),
         (rebalances, (3, G::change_factor)),
         (features.has_factor && changes_members, (3, G::members)),
         (features.has_wrong_clocks, (4, G::wrong_clock)),

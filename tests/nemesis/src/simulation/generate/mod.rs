@@ -57,7 +57,7 @@ struct Generator {
     slow: BTreeSet<u64>,
     /// Whether the groups were taken over.
     is_taken_over: bool,
-    /// The node that keeps the oldest protocol version for the whole run.
+    /// The node that keeps the previous protocol version for the whole run.
     never_upgraded: Option<u64>,
     /// The one node that may lose its durable states. Its clock may be years wrong, and in a cluster
     /// of five so may that of the next node.
@@ -140,7 +140,7 @@ impl Generator {
         // Nodes with an older protocol version do not report their replicas.
         let ships_faulty_release = self.features.has_releases
             && round % 4 == 2
-            && self.features.first_protocol.is_none()
+            && !self.features.has_old_protocol
             && !self.features.has_disaster;
         if ships_faulty_release {
             self.ship_faulty_release();

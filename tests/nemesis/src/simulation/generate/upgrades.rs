@@ -122,12 +122,12 @@ impl Generator {
         self.now += Duration::from_secs(3);
     }
 
-    /// Restarts a node with the current protocol versions, or rolls it back to only the oldest one.
+    /// Restarts a node with the current protocol versions, or rolls it back to only the previous one.
     pub(super) fn upgrade_protocol(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(0, 1_000));
         let back = self.kind == Kind::Rollbacks && self.rng.random_bool(0.3);
         let protocol = if back || self.never_upgraded == Some(node) {
-            Protocol::Oldest
+            Protocol::Previous
         } else {
             Protocol::Current
         };

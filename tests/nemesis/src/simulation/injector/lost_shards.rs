@@ -59,10 +59,8 @@ impl Injector {
             let (state, meta) = (node.cluster_state(), node.manager.operations(&meta_name()));
             let mut sets = meta.map(|it| it.sample().voter_sets).unwrap_or_default();
             sets.extend(state.groups.get(&meta_name()).map(|it| it.voters.clone()));
-            state.records_operations()
-                && sets
-                    .iter()
-                    .all(|it| it.difference(&lost).count() * 2 > it.len())
+            sets.iter()
+                .all(|it| it.difference(&lost).count() * 2 > it.len())
         };
         if !self.cluster.nodes().all(can_spare) {
             return None;
@@ -231,8 +229,7 @@ impl Injector {
             let is_done = done.map(|it| &it.0).any(|it| is_repair(&it));
             if let Some(running) = state.operations.running.iter().find(is_repair) {
                 let cancelled = node.manager.cancel_operation(running.id, deadline).await;
-                // In protocol version 7, a repair that begins at the same moment replaces this one.
-                if cancelled.is_ok() && node.manager.active_protocol() > Some(7) {
+                if cancelled.is_ok() {
                     return Err("the repair was cancelled".to_owned());
                 }
             } else if is_done && !is_busy {

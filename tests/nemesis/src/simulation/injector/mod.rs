@@ -336,11 +336,14 @@ impl Injector {
         }
     }
 
-    /// Crashes the nodes that use an earlier protocol version, and upgrades them for their next
-    /// start.
+    /// Crashes the nodes that use the previous protocol version, and upgrades them for their next
+    /// start. A run on the manager keeps such nodes.
     pub(super) fn finish_protocol_upgrade(&mut self) {
+        if !self.cluster.plan().features.has_old_protocol {
+            return;
+        }
         for node in 1..=self.nodes {
-            if matches!(self.cluster.protocol(node), Protocol::UpTo(_)) {
+            if self.cluster.protocol(node) == Protocol::Previous {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster
                     .prepare(node, Next::Protocol(Protocol::Current));

@@ -75,15 +75,7 @@ impl Majority {
         let replica = newest.values().find(|it| it.status.name == *group);
         let replica = replica.filter(|_| !cluster.plan().uses_api);
         let votes = |id: &u64| replica.is_none_or(|it| it.status.voters.contains(id));
-        // Until the cluster records operations, nobody continues an `add_node` whose caller has
-        // restarted. A node that the meta group does not list yet knows no shard.
-        let is_recorded = |node: &Node| node.cluster_state().records_operations();
-        let is_continued = self.running(cluster).any(is_recorded);
-        let has_joined = |&id: &u64| is_continued || self.lists(cluster, &GroupName::meta(), id);
-        let nodes = self.nodes.iter().copied();
-        nodes
-            .filter(|id| votes(id) && (!cluster.plan().uses_api || has_joined(id)))
-            .collect()
+        self.nodes.iter().copied().filter(votes).collect()
     }
 
     /// Returns whether the current membership of `group` includes the node `id`.
@@ -109,20 +101,6 @@ impl Majority {
         let groups = || newest_replicas(cluster.nodes());
         (self.is_forced || self.was_hidden && is_first_round)
             && !is_majority_of_all(&self.nodes, &groups())
-    }
-
-    /// Returns whether these nodes are a majority of some group only together with a node that cannot open
-    /// that group. A new group may name a node whose `add_node` was interrupted before the meta group listed
-    /// it, and nobody continues that call until the cluster records operations.
-    pub(in crate::simulation) fn relies_on_unlisted_node(&self, cluster: &Cluster) -> bool {
-        let mut running = self.running(cluster);
-        if running.any(|node| node.cluster_state().records_operations()) {
-            return false;
-        }
-        let mut listed = self.nodes.clone();
-        listed.retain(|&id| self.lists(cluster, &GroupName::meta(), id));
-        let groups = self.newest_replicas(cluster);
-        is_majority_of_all(&self.nodes, &groups) && !is_majority_of_all(&listed, &groups)
     }
 
     /// Returns whether the node `id` is in the middle of a membership change, which an operator must

@@ -110,9 +110,7 @@ impl Injector {
     /// Ends a hold if it keeps a member from switching to the current protocol version.
     pub(in crate::simulation) fn finish_protocol_switch(&mut self) {
         let is_behind = |node: &Node| node.manager.active_protocol() < Some(PROTOCOL_VERSION);
-        if self.cluster.plan().features.first_protocol.is_some()
-            && self.running_members().any(is_behind)
-        {
+        if self.cluster.plan().features.has_old_protocol && self.running_members().any(is_behind) {
             self.finish_switch(false);
         }
     }
@@ -121,7 +119,8 @@ impl Injector {
     pub(in crate::simulation) fn watch_protocol(&self) -> Option<String> {
         let nodes = self.cluster.nodes();
         let active = nodes.filter_map(|it| it.manager.active_protocol()).max()?;
-        let is_old = |id| matches!(self.cluster.protocol(id), Protocol::UpTo(max) if max < active);
+        let is_old =
+            |id| active == PROTOCOL_VERSION && self.cluster.protocol(id) == Protocol::Previous;
         let old = self.members.iter().find(|&&it| is_old(it))?;
         Some(format!(
             "the cluster has switched its protocol without node {old}"

@@ -5,14 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{GroupName, MetaState};
-use quicraft_transport::NodeId;
 
 use super::Injector;
 use super::outage::newest_replicas;
-use crate::cluster::{Node, Protocol};
-
-/// The first protocol version with joint changes.
-const JOINT_CHANGES_SINCE: u16 = 7;
 
 type Voters = BTreeSet<u64>;
 
@@ -78,20 +73,7 @@ impl Injector {
     /// has not asked for.
     pub(in crate::simulation) fn watch_tolerance(&mut self) -> Vec<String> {
         let cluster = &self.cluster;
-        // An older leader cannot make joint changes. A node that has been upgraded while it is down
-        // still counts as old for its peers.
-        let seems_old = |id, to: &Node| {
-            let peer = NodeId::new(id)
-                .ok()
-                .filter(|_| id != to.id && self.members.contains(&id));
-            let version = peer.and_then(|it| to.manager.transport().peer(it).version());
-            version.is_some_and(|it| it < JOINT_CHANGES_SINCE)
-        };
-        let is_current = |id| {
-            cluster.protocol(id) == Protocol::Current
-                && !cluster.nodes().any(|it| seems_old(id, it))
-        };
-        let (Some(node), true) = (self.member_from(1), (1..=self.nodes).all(is_current)) else {
+        let Some(node) = self.member_from(1) else {
             self.tolerance.start_over();
             return Vec::new();
         };

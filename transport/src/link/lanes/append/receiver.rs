@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::close::StreamCode;
-use crate::frame::{Frame, FrameError, FrameHeader, FrameKind, Lane, has_parts};
+use crate::frame::{Frame, FrameError, FrameHeader, FrameKind, Lane};
 use crate::limits::SESSION_REQUESTS_MAX;
 use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
@@ -271,7 +271,7 @@ impl Incoming {
         };
 
         self.link.counters().received_frame(&frame);
-        if !follows(&self.expected, &frame.header, self.link.handshake.version) {
+        if !follows(&self.expected, &frame.header) {
             self.reader.stop(StreamCode::Malformed);
             return None;
         }
@@ -280,13 +280,8 @@ impl Incoming {
 }
 
 /// Returns whether the frame with the header `found` belongs to the `expected` request.
-fn follows(expected: &FrameHeader, found: &FrameHeader, version: u16) -> bool {
-    let is_request = match found.kind {
-        FrameKind::Call => true,
-        FrameKind::Part => has_parts(version),
-        _ => false,
-    };
-    is_request
+fn follows(expected: &FrameHeader, found: &FrameHeader) -> bool {
+    matches!(found.kind, FrameKind::Call | FrameKind::Part)
         && found.lane == Lane::Append
         && found.group == expected.group
         && found.method == expected.method

@@ -549,13 +549,6 @@ impl AppendStreamSender {
             self.stream = None;
         }
     }
-
-    /// Former name of [`AppendStreamSender::release_idle`].
-    #[deprecated(since = "0.1.1", note = "renamed to `release_idle`")]
-    #[doc(hidden)]
-    pub fn rest(&mut self) {
-        self.release_idle();
-    }
 }
 
 fn part_bytes(link: &Connection) -> usize {

@@ -13,5 +13,5 @@
 mod reader;
 mod writer;
 
-pub(super) use self::reader::{decode, decode_byte_strings_as_lists};
+pub(super) use self::reader::decode;
 pub(super) use self::writer::encode;

@@ -14,32 +14,9 @@ use crate::raft_limits::VALUE_DEPTH_MAX;
 
 /// Decodes a value that occupies all of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    read(Reader {
-        rest: bytes,
-        lists: Lists::Packed,
-    })
-}
-
-/// Decodes plain MessagePack, but passes each byte string as a list to a type that accepts any value.
-pub(crate) fn decode_byte_strings_as_lists<T: DeserializeOwned>(
-    bytes: &[u8],
-) -> Result<T, CodecError> {
-    read(Reader {
-        rest: bytes,
-        lists: Lists::ByteStrings,
-    })
-}
-
-fn read<T: DeserializeOwned>(mut reader: Reader<'_>) -> Result<T, CodecError> {
+    let mut reader = Reader { rest: bytes };
     reader.check_shape()?;
     T::deserialize(&mut reader).map_err(|source| CodecError::Decode(Box::new(source)))
-}
-
-/// The representation of a list of `u8` in the input.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Lists {
-    Packed,
-    ByteStrings,
 }
 
 /// A scalar value, or the start of a collection with the number of its elements or entries.
@@ -93,7 +70,6 @@ impl Scalar {
 #[derive(Clone, Copy)]
 struct Reader<'de> {
     rest: &'de [u8],
-    lists: Lists,
 }
 
 impl<'de> Reader<'de> {
@@ -134,10 +110,10 @@ impl<'de> Reader<'de> {
         let &[marker] = take(&mut self.rest)?;
         let marker = Marker::from_u8(marker);
         // A packed list has the layout of a byte string.
-        let layout = match (marker, self.lists) {
-            (Marker::Ext8, Lists::Packed) => Marker::Bin8,
-            (Marker::Ext16, Lists::Packed) => Marker::Bin16,
-            (Marker::Ext32, Lists::Packed) => Marker::Bin32,
+        let layout = match marker {
+            Marker::Ext8 => Marker::Bin8,
+            Marker::Ext16 => Marker::Bin16,
+            Marker::Ext32 => Marker::Bin32,
             _ => marker,
         };
         let is_packed_list = layout != marker;
@@ -287,10 +263,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let token = match self.next()? {
-            Token::Bytes(bytes) if self.lists == Lists::ByteStrings => Token::List(bytes),
-            token => token,
-        };
+        let token = self.next()?;
         self.visit(token, visitor)
     }
 

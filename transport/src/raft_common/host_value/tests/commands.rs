@@ -12,7 +12,6 @@ use super::super::{
     CodecError, EntryDecoder, LeaderLog, ValueForm, check_decoded, decode_value, fingerprint,
     had_fingerprint, outline,
 };
-use crate::frame::PROTOCOL_VERSION;
 
 #[derive(Serialize, Deserialize)]
 struct Old {
@@ -229,15 +228,13 @@ fn ignored_data_is_found_in_every_encoding_with_names() {
 /// Protocol rule R19: a follower refuses to drop data from the entry of a later release.
 #[test]
 fn ignored_data_is_found_in_an_entry_with_packed_lists() {
-    let encoder = ValueForm::Named.encoder().for_entries(PROTOCOL_VERSION);
     let decoder = EntryDecoder {
         refuses_ignored_data: true,
-        ..ValueForm::Named.into()
     };
     for owner in [None, Some(7)] {
         let command = (vec![200_u8; 100], json!({"text": "a", "owner": owner}));
         let mut bytes = BytesMut::new();
-        let written = LeaderLog::default().write(encoder, 1, &command, 1_000, &mut bytes);
+        let written = LeaderLog::default().write(1, &command, 1_000, &mut bytes);
         assert!(written.unwrap() < 150, "the list is packed");
         match decoder.decode::<(Vec<u8>, Old)>(&bytes) {
             Ok(_) => assert_eq!(owner, None),

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::*;
 
 /// Asserts that the encoder chooses `encoding` for `value`, and that the bytes decode to the same
-/// value. For a peer on protocol version 4, the value must either round-trip or fail to encode.
+/// value.
 #[track_caller]
 fn uses<T: Serialize + DeserializeOwned + Debug>(encoding: Encoding, value: T) {
     let decoded =
@@ -20,14 +20,6 @@ fn uses<T: Serialize + DeserializeOwned + Debug>(encoding: Encoding, value: T) {
         (bytes[0], decoded(&bytes)),
         (encoding.tag(), format!("{value:?}"))
     );
-    let mut bytes = BytesMut::new();
-    match ValueEncoder::for_version(4).encode(&value, WIDE, &mut bytes) {
-        Ok(_) => {
-            assert!([NAMED, POSITIONAL].contains(&bytes[0]), "{value:?}");
-            assert_eq!(decoded(&bytes), format!("{value:?}"));
-        }
-        Err(error) => assert!(error.to_string().contains("upgrade"), "{error}"),
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

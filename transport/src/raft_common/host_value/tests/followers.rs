@@ -1,4 +1,4 @@
-//! Tests that a follower decodes the same value as from Quicraft 0.1.4, whatever its types are.
+//! Tests that a follower decodes the same value with and without packed lists, whatever its types are.
 //!
 //! A type can only observe the calls that its visitors receive. [`Follower`] stands for any type: it makes
 //! the requests that a random script chooses, and records those calls.
@@ -14,8 +14,6 @@ use serde::de::{Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAc
 
 use super::shapes::shape;
 use super::*;
-use crate::frame::Versions;
-use crate::raft_common::wire::{WireError, decode_entries};
 
 thread_local! {
     /// The choices that [`Follower`] has not made yet.
@@ -152,7 +150,7 @@ fn first_of<T: Serialize + DeserializeOwned>(
     })
 }
 
-fn sent_by_0_1_4<T: Serialize + DeserializeOwned>(value: &T) -> Option<BytesMut> {
+fn without_lists<T: Serialize + DeserializeOwned>(value: &T) -> Option<BytesMut> {
     use Encoding::{Json, MessagePack, PackedMessagePack, Positional, Tree};
     first_of(
         &[MessagePack, PackedMessagePack, Json, Tree, Positional],
@@ -160,25 +158,16 @@ fn sent_by_0_1_4<T: Serialize + DeserializeOwned>(value: &T) -> Option<BytesMut>
     )
 }
 
-fn sent_by_0_1_5<T: Serialize + DeserializeOwned>(value: &T) -> BytesMut {
-    first_of(&[Encoding::PackedMessagePack], value).unwrap()
-}
-
-/// Encodes the entry at an index of `log` for a link with the protocol version `version`.
-fn sent<T: Serialize + DeserializeOwned>(
-    log: &LeaderLog,
-    version: u16,
-    entry: (u64, &T),
-) -> Option<BytesMut> {
-    let encoder = ValueEncoder::for_version(version).for_entries(version);
+/// Encodes the entry at an index of `log`.
+fn sent<T: Serialize + DeserializeOwned>(log: &LeaderLog, entry: (u64, &T)) -> Option<BytesMut> {
     let mut bytes = BytesMut::new();
     let (index, value) = entry;
-    let written = log.write(encoder, index, value, WIDE, &mut bytes);
+    let written = log.write(index, value, WIDE, &mut bytes);
     written.is_ok().then_some(bytes)
 }
 
 fn sent_now<T: Serialize + DeserializeOwned>(value: &T) -> BytesMut {
-    sent(&LeaderLog::default(), PROTOCOL_VERSION, (0, value)).unwrap()
+    sent(&LeaderLog::default(), (0, value)).unwrap()
 }
 
 /// Returns lists of `u8`, half of which are valid UTF-8.
@@ -197,34 +186,22 @@ enum TextOrList {
     List(Vec<u8>),
 }
 
-/// The decoder of a follower whose leader may run Quicraft 0.1.5.
-const CAREFUL: EntryDecoder = EntryDecoder {
-    form: ValueForm::Named,
-    refuses_ambiguous_bytes: true,
-    refuses_ignored_data: false,
-};
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// Protocol rule R19: the leader sends its entries in any order, on links of any version.
+    /// Protocol rule R19: the leader sends its entries in any order.
     #[test]
-    fn follower_sees_the_same_entries_as_from_0_1_4(
+    fn follower_sees_the_same_entries_as_without_packed_lists(
         entries in vec((shape(), list()), 1..4),
-        history in vec((any::<Index>(), ALL_TYPES_SINCE..=Versions::SPOKEN.max() + 3), 1..8),
+        history in vec(any::<Index>(), 1..8),
         script in vec(any::<u8>(), 0..60),
     ) {
         let log = LeaderLog::new(&Arc::default(), &1);
-        for (index, version) in history {
+        for index in history {
             let index = index.index(entries.len());
             let entry = &entries[index];
-            // The latest version is the most likely one.
-            let version = version.min(PROTOCOL_VERSION);
-            let found = sent(&log, version, (index as u64, entry));
-            let expected = sent_by_0_1_4(entry);
-            if !has_packed_lists(version) {
-                prop_assert_eq!(&found, &expected);
-            }
+            let found = sent(&log, (index as u64, entry));
+            let expected = without_lists(entry);
             prop_assert_eq!(
                 found.map(|bytes| observe(&script, &bytes)),
                 expected.map(|bytes| observe(&script, &bytes))
@@ -233,10 +210,10 @@ proptest! {
     }
 
     #[test]
-    fn forwarded_and_stored_values_have_the_bytes_of_0_1_4(value in (shape(), list())) {
-        let expected = sent_by_0_1_4(&value);
+    fn forwarded_and_stored_values_have_no_packed_lists(value in (shape(), list())) {
+        let expected = without_lists(&value);
         let mut forwarded = BytesMut::new();
-        let encoded = ValueEncoder::for_version(PROTOCOL_VERSION).encode(&value, WIDE, &mut forwarded);
+        let encoded = ValueForm::Named.encoder().encode(&value, WIDE, &mut forwarded);
         prop_assert_eq!(&encoded.is_ok().then_some(forwarded), &expected);
         let mut stored = BytesMut::new();
         let encoded = encode_stored_entry(&value, WIDE, &mut stored);
@@ -253,16 +230,6 @@ proptest! {
         }
     }
 
-    /// Protocol rule R19: the entry also has real byte strings, which the follower's type asks for.
-    #[test]
-    fn list_from_0_1_5_is_decoded_as_a_list_or_refused(list in list(), bytes in list(), id: u128) {
-        let entry = sent_by_0_1_5(&(id, Bytes::from(bytes), list.clone()));
-        if let Ok((_, _, found)) = CAREFUL.decode::<(u128, Bytes, TextOrList)>(&entry) {
-            prop_assert_eq!(found, TextOrList::List(list));
-        }
-        prop_assert!(CAREFUL.decode::<(u128, Bytes, Vec<u8>)>(&entry).is_ok());
-    }
-
     #[test]
     fn damaged_entry_never_panics(
         value in (shape(), list()),
@@ -275,8 +242,6 @@ proptest! {
             *at.get_mut(&mut bytes[1..]) = byte;
         }
         observe(&script, &bytes);
-        bytes[0] = NAMED;
-        drop(CAREFUL.decode::<serde_json::Value>(&bytes));
     }
 }
 
@@ -301,7 +266,7 @@ fn numbers_and_lengths_change_their_width_where_message_pack_does() {
         .map(|number| number.cast_signed().wrapping_neg())
         .collect();
     let numbers = (unsigned, signed, vec![7_u8]);
-    let expected = sent_by_0_1_4(&numbers).unwrap();
+    let expected = without_lists(&numbers).unwrap();
     assert_eq!(observe(&[], &sent_now(&numbers)), observe(&[], &expected));
 
     for length in [15, 16, 31, 32, 255, 256, 65_535, 65_536] {
@@ -309,7 +274,7 @@ fn numbers_and_lengths_change_their_width_where_message_pack_does() {
         let list = vec![200_u8; length];
         let bytes = Bytes::from(list.clone());
         let value = ("x".repeat(length), bytes.clone(), vec![(); length], map);
-        assert!(Some(sent_now(&value)) == sent_by_0_1_4(&value), "{length}");
+        assert!(Some(sent_now(&value)) == without_lists(&value), "{length}");
 
         let entry = sent_now(&list);
         assert_eq!(entry.len(), sent_now(&bytes).len());
@@ -336,7 +301,7 @@ fn list_that_only_starts_with_bytes_is_an_array_and_is_measured_in_full() {
     assert!(!lists::encode(&mixed, &mut entry).unwrap());
     assert_eq!(size_up_to(&mixed, usize::MAX).unwrap(), entry.len() - 1);
     assert!(size_up_to(&mixed, 100).unwrap() > 100);
-    assert_eq!(Some(entry), sent_by_0_1_4(&mixed));
+    assert_eq!(Some(entry), without_lists(&mixed));
 }
 
 #[test]
@@ -353,7 +318,7 @@ fn packed_list_counts_as_a_level_of_nesting() {
 }
 
 #[test]
-fn stored_entry_has_packed_lists_only_above_the_limit_of_0_1_5() {
+fn stored_entry_has_packed_lists_only_above_16_mib() {
     // The tuple takes one byte, the list two, and the length of the text five.
     for (size, tag) in [(WIDE, NAMED), (WIDE + 1, entry::LISTS)] {
         let mut bytes = BytesMut::new();
@@ -362,21 +327,4 @@ fn stored_entry_has_packed_lists_only_above_the_limit_of_0_1_5() {
         let (list, _): (TextOrList, String) = decode_entry_value(ValueForm::Named, &bytes).unwrap();
         assert_eq!(list, TextOrList::List(b"a".to_vec()));
     }
-}
-
-/// Protocol rule R19: the entries before an ambiguous one are refused with it.
-#[test]
-fn ambiguous_entry_refuses_its_whole_frame() {
-    let mut frame = BytesMut::new();
-    for entry in [(0_u64, Vec::new()), (1, b"hello".to_vec())] {
-        let bytes = sent_by_0_1_5(&entry);
-        frame.put_u32_le(bytes.len().try_into().unwrap());
-        frame.put(bytes);
-    }
-    let decode = |entry: &[u8]| CAREFUL.decode::<(u64, TextOrList)>(entry);
-    let decoded = decode_entries(&frame, None, decode, |&(index, _)| Ok(index));
-    assert!(
-        matches!(decoded, Err(WireError::Entry { index: 1, .. })),
-        "{decoded:?}"
-    );
 }

@@ -18,24 +18,6 @@ use serde_json::json;
 use super::*;
 use crate::raft_limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
-/// Encodes `value` for a receiver on the latest protocol version. In contrast, the public
-/// `encode_value` function uses only the encodings that protocol version 4 supports.
-fn encode_value<T: Serialize + DeserializeOwned>(
-    value: &T,
-    form: ValueForm,
-    bytes_max: usize,
-    into: &mut BytesMut,
-) -> Result<usize, CodecError> {
-    Ok(form.encoder().encode(value, bytes_max, into)?.0)
-}
-
-#[test]
-fn public_encode_value_uses_only_the_tags_of_protocol_4() {
-    let (value, mut bytes) = (Some(None::<u8>), BytesMut::new());
-    super::encode_value(&value, ValueForm::Named, WIDE, &mut bytes).unwrap();
-    assert_eq!(written_form(&bytes), Some(ValueForm::Positional));
-}
-
 const WIDE: usize = CODEC_INPUT_BYTES_MAX;
 const NAMED: u8 = Encoding::MessagePack.tag();
 const POSITIONAL: u8 = Encoding::Positional.tag();
@@ -48,7 +30,7 @@ fn encoded<T: Serialize + DeserializeOwned>(value: &T, form: ValueForm) -> Bytes
 }
 
 /// Asserts that `value` round-trips when it is encoded with field names. The encoding without field
-/// names, which protocol version 3 uses, must either round-trip or return an error.
+/// names must either round-trip or return an error.
 fn round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     let bytes = encoded(&value, ValueForm::Named);
     assert_eq!(bytes[0], NAMED, "{value:?}");
@@ -178,7 +160,7 @@ fn types_supported_by_serde_json_round_trip() {
 }
 
 /// Encoding without field names fails if the bytes would decode to a different value. Without this
-/// check, a node on protocol version 3 would read the value in this test as
+/// check, the receiver would read the value in this test as
 /// `{memo: Some(5), moves: []}`.
 #[test]
 fn value_that_would_be_misread_positionally_is_refused() {
@@ -199,25 +181,6 @@ fn value_that_would_be_misread_positionally_is_refused() {
         "{error}"
     );
     assert!(bytes.is_empty());
-}
-
-/// MessagePack encodes `Some(None)` and `None` identically, and protocol version 4 has no other
-/// encoding with field names. `Some(None)` is therefore encoded with bincode in that version.
-#[test]
-fn nested_option_falls_back_to_the_positional_encoding_in_version_4() {
-    let encoder = ValueEncoder::for_version(4);
-    for value in [None, Some(None), Some(Some(1_u8))] {
-        let mut bytes = BytesMut::new();
-        encoder.encode(&value, WIDE, &mut bytes).unwrap();
-        assert_eq!(bytes[0] == POSITIONAL, value == Some(None));
-        assert_eq!(
-            decode_value::<Option<Option<u8>>>(ValueForm::Named, &bytes).unwrap(),
-            value
-        );
-    }
-    let neither = Some(serde_json::Value::Null);
-    let refused = encoder.encode(&neither, WIDE, &mut BytesMut::new());
-    assert!(matches!(refused, Err(CodecError::Misread { .. })));
 }
 
 /// Encoding a value with field names can make it much larger. If that exceeds the size limit, a
@@ -361,13 +324,4 @@ fn unknown_tag_and_trailing_bytes_are_refused() {
     let error = decode_value::<u8>(ValueForm::Named, &[NAMED, 1, 1]).unwrap_err();
     assert!(matches!(&error, CodecError::Trailing { rest: 1 }));
     assert!(decode_value::<Vec<()>>(ValueForm::Named, &[NAMED, 0xdc, 1, 0]).is_err());
-}
-
-/// Values are encoded with field names unless the peer is on protocol version 3, which does not
-/// support them.
-#[test]
-fn the_form_follows_from_the_version_of_the_peer() {
-    assert_eq!(ValueEncoder::for_version(3).form(), ValueForm::Positional);
-    assert_eq!(ValueEncoder::for_version(4).form(), ValueForm::Named);
-    assert_eq!(ValueEncoder::for_version(5), ValueForm::Named.encoder());
 }

@@ -155,14 +155,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     /// Protocol rule R19: encoding a value either fails or produces bytes that decode to the same
-    /// value. This holds for every protocol version and any size limit.
+    /// value. This holds for both forms and any size limit.
     #[test]
     fn no_value_is_decoded_as_another(value in shape(), bytes_max in 0_usize..300) {
-        for (version, last_tag) in [(3, u8::MAX), (4, POSITIONAL), (5, Encoding::Tree.tag())] {
-            let (encoder, mut bytes) = (ValueEncoder::for_version(version), BytesMut::new());
-            if let Ok((_, returned)) = encoder.encode(&value, bytes_max, &mut bytes) {
-                prop_assert!(bytes[0] <= last_tag);
-                prop_assert_eq!(&decode_value::<Shape>(encoder.form(), &bytes).unwrap(), &value);
+        for form in [ValueForm::Named, ValueForm::Positional] {
+            let mut bytes = BytesMut::new();
+            if let Ok((_, returned)) = form.encoder().encode(&value, bytes_max, &mut bytes) {
+                prop_assert_eq!(&decode_value::<Shape>(form, &bytes).unwrap(), &value);
                 prop_assert_eq!(&returned, &value);
             } else {
                 prop_assert!(bytes.is_empty());

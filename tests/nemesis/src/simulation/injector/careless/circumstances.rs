@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quicraft_manager::{GroupName, GroupSelection};
-use quicraft_transport::frame::PROTOCOL_VERSION;
 use tokio::time::{Instant, sleep};
 
 use super::{Incident, Violated};
@@ -102,7 +101,7 @@ impl Incident<'_> {
             Absence::Down(_) | Absence::Dead(_) => self.injector.cluster.crash(node, Tail::Torn),
             Absence::CutOff(_) => self.injector.play(Step::Split(1 << (node - 1))).await,
             Absence::RolledBack(_) => {
-                self.restart_with(node, Protocol::UpTo(PROTOCOL_VERSION - 1));
+                self.restart_with(node, Protocol::Previous);
                 self.injector.repairs.count("rolled back");
             }
         }

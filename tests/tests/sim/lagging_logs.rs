@@ -1,4 +1,4 @@
-//! Situations in which openraft 0.10.0-alpha.37 goes wrong without Quicraft's workarounds.
+//! Situations in which a log is behind its state machine, or behind the leader for a long time.
 
 use openraft::{BasicNode, ReadPolicy};
 

@@ -1,7 +1,0 @@
-//! The libFuzzer wrapper for `quicraft_tests::fuzz::append_named`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _accepted = quicraft_tests::fuzz::append_named(data);
-});
