@@ -5,7 +5,7 @@
 //! this version does not know is never an error.
 
 use quicraft_identity::CredentialPart;
-use quicraft_manager::{NodeStanding, THIS_NODE_IS_STALE};
+use quicraft_manager::THIS_NODE_IS_STALE;
 use quicraft_transport::close::CloseCode;
 
 /// Defines an enum whose variants are written as, and parsed from, the given labels.
@@ -29,39 +29,6 @@ macro_rules! labelled_enum {
             }
         }
     };
-}
-
-labelled_enum! {
-    /// The health of a group.
-    Health {
-        Healthy = "healthy",
-        Degraded = "degraded",
-        Leaderless = "leaderless",
-        /// No majority is available.
-        Lost = "lost",
-        NotBootstrapped = "unfounded",
-    }
-}
-
-labelled_enum! {
-    /// The role of a group member.
-    Role {
-        Leader = "leader",
-        Voter = "voter",
-        Learner = "learner",
-        /// The node has not joined the group yet.
-        Joining = "coming",
-    }
-}
-
-labelled_enum! {
-    /// The liveness of a group member.
-    Life {
-        Alive = "alive",
-        Dead = "dead",
-        Failed = "failed",
-        Unknown = "unknown",
-    }
 }
 
 labelled_enum! {
@@ -130,17 +97,6 @@ impl<'a> RefusedHandshake<'a> {
     }
 }
 
-/// Parses the membership state of a node.
-pub(crate) fn membership_state(label: &str) -> Option<NodeStanding> {
-    match label {
-        "joining" => Some(NodeStanding::Joining),
-        "member" => Some(NodeStanding::Member),
-        "leaving" => Some(NodeStanding::Leaving),
-        "removed" => Some(NodeStanding::Removed),
-        _ => None,
-    }
-}
-
 /// Parses the name of a part of a node's credentials.
 pub(crate) fn credential_part(label: &str) -> Option<CredentialPart> {
     let parts = [
@@ -165,13 +121,5 @@ mod tests {
             Some(SymptomKind::Restored)
         );
         assert_eq!(SymptomKind::from_label("of_a_later_version"), None);
-        for state in [
-            NodeStanding::Joining,
-            NodeStanding::Member,
-            NodeStanding::Leaving,
-            NodeStanding::Removed,
-        ] {
-            assert_eq!(membership_state(&state.to_string()), Some(state));
-        }
     }
 }

@@ -53,10 +53,13 @@ pub use deadline::deadline_of;
 #[doc(hidden)]
 pub use quicraft_identity::internal::approximately;
 pub use refusal::Refusal;
-pub use server::{SOCKET, ServeError, Server};
+pub use server::{ServeError, Server};
 pub use task::{StoppedApplication, Task, TaskError};
 pub use text::{confirm, millis, one_line};
 pub use {axum, clap};
+
+/// The name of the Unix socket in a node's data directory.
+pub const SOCKET: &str = "admin.sock";
 
 /// Compiles the example in the README.
 #[cfg(doctest)]

@@ -1,27 +1,25 @@
 //! The data that the status page and the `quicraft` command display. It summarizes the status reports
 //! of all nodes.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::health::{Symptom, Vitals};
+use quicraft_manager::health::{CopyStage, Labelled, Symptom, Vitals};
 use quicraft_manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
     ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupVerdict, GroupView,
     LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager, Reach,
-    Voter, VoterState,
+    labelled_enum,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::diagnosis::Diagnosis;
-use crate::labels::{self, Health, Life, RefusedHandshake, Role, SymptomKind};
+use crate::labels::{RefusedHandshake, SymptomKind};
 use crate::links::{self, LinkStatus, ReleaseStatus};
 use crate::millis;
 
-/// The summary of a cluster, which is the response to `GET /admin/overview`.
+/// The summary of a cluster. `GET /admin/overview` returns it together with its diagnosis.
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
@@ -55,7 +53,6 @@ pub struct Overview {
     pub is_release_held: bool,
     /// The protocol version that the cluster has switched to, if any. See
     /// [`RaftManager::active_protocol`].
-    #[serde(default)]
     pub active_protocol: Option<u16>,
     /// The replication factor of each family of groups that has one.
     pub factors: BTreeMap<String, usize>,
@@ -63,22 +60,13 @@ pub struct Overview {
     pub rebalancing: Rebalancing,
     /// The snapshots that are being saved, sent, received or loaded, if that has already taken at
     /// least a second.
-    #[serde(default)]
     pub copies: Vec<CopySeen>,
     /// The operations that are in progress, oldest first.
-    #[serde(default)]
     pub operations: Vec<OperationSeen>,
     /// Whether the latest repair is still in progress, or has ended without succeeding.
-    #[serde(default)]
     pub has_unfinished_repair: bool,
     /// See [`ClusterStatus::awaiting_addition`].
-    #[serde(default)]
     pub awaiting_addition: BTreeMap<u64, String>,
-    /// The cause and the groups of each finding in the `diagnosis`.
-    pub concerns: Vec<Concern>,
-    /// The explanation of all the above. A node of an earlier version sends none.
-    #[serde(default)]
-    pub diagnosis: Option<Diagnosis>,
 }
 
 /// An operation that is in progress.
@@ -92,7 +80,6 @@ pub struct OperationSeen {
     /// How far the operation has come, and what it waits for.
     pub progress: String,
     /// Whether the operation changes the members of some groups, which a drain does not.
-    #[serde(default)]
     pub changes_members: bool,
 }
 
@@ -104,8 +91,8 @@ pub struct CopySeen {
     pub node: u64,
     /// The group's name.
     pub group: GroupName,
-    /// The stage: `saving`, `sending`, `receiving` or `loading`.
-    pub stage: String,
+    /// The stage that is running.
+    pub stage: Labelled<CopyStage>,
     /// The number of bytes that are done.
     pub bytes: u64,
     /// The total number of bytes. This is an estimate while a state is being saved.
@@ -136,9 +123,8 @@ pub struct ZoneSeen {
 pub struct NodeSeen {
     /// The node's ID.
     pub node: u64,
-    /// The node's membership state: `joining`, `member`, `leaving` or `removed`. It is `None` if
-    /// the cluster state does not list the node.
-    pub standing: Option<String>,
+    /// The node's membership state, or `None` if the cluster state does not list the node.
+    pub standing: Option<Labelled<NodeStanding>>,
     /// The reason why the node is unreachable, or `None` if it responded.
     pub silent: Option<String>,
     /// The addresses at which peers reach the node, separated by commas.
@@ -163,34 +149,25 @@ pub struct NodeSeen {
     /// The application release that the node runs, or ran when it was last seen.
     pub release: Option<u64>,
     /// The version of Quicraft that the node runs, if it responded.
-    #[serde(default)]
     pub version: Option<String>,
     /// The node's readiness, problems, disk and credentials, if it responded.
-    #[serde(default)]
     pub vitals: Option<Vitals>,
     /// If the node is unreachable because of a refused handshake, the close code or the problem with
     /// the certificate. `THIS_NODE_IS_STALE` means that the node refuses the reporting node as an
     /// outdated copy.
-    #[serde(default)]
     pub refusal: Option<String>,
     /// Whether the node is unreachable because it has shut down gracefully within the last five
     /// minutes.
-    #[serde(default)]
     pub is_restarting: bool,
     /// The error that the node reported, if it is unreachable because it has stopped by itself.
-    #[serde(default)]
     pub fault: Option<String>,
     /// Whether an operation is removing or replacing the node.
-    #[serde(default)]
     pub is_departing: bool,
     /// Whether the node that served the overview has no link to this node, although another has.
-    #[serde(default)]
     pub is_hidden: bool,
     /// The peers to which the node needs a link, but has none.
-    #[serde(default)]
     pub unlinked: Vec<u64>,
     /// The warnings about voters that are too far from the node for Raft's timeouts.
-    #[serde(default)]
     pub timing: Vec<String>,
 }
 
@@ -204,18 +181,15 @@ pub struct GroupSeen {
     pub leader: Option<u64>,
     /// The newest term that any node knows.
     pub term: String,
-    /// The group's health: `healthy`, `degraded`, `leaderless`, `lost` (no majority is available)
-    /// or `unfounded` (not bootstrapped yet).
-    pub health: String,
+    /// The group's health.
+    pub health: Labelled<Health>,
     /// Whether the group's current members match the members that the cluster state assigns to it.
     pub settled: bool,
     /// The current and the desired members.
     pub members: Vec<MemberSeen>,
-    /// The state of the group's voters. A node of version 0.1.4 or earlier sends none.
-    #[serde(default)]
-    pub verdict: Option<GroupVerdict>,
+    /// The state of the group's voters.
+    pub verdict: GroupVerdict,
     /// Whether the application no longer runs the group, which only waits to be retired.
-    #[serde(default)]
     pub is_unused: bool,
 }
 
@@ -225,25 +199,72 @@ pub struct GroupSeen {
 pub struct MemberSeen {
     /// The member's node ID.
     pub node: u64,
-    /// The member's role: `leader`, `voter`, `learner`, or `coming` if the node has not joined the
-    /// group yet.
-    pub role: String,
-    /// The member's liveness: `alive`, `dead`, `failed` or `unknown`.
-    pub life: String,
+    /// The member's role.
+    pub role: Labelled<Role>,
+    /// The member's liveness.
+    pub life: Labelled<Life>,
     /// The member's lag behind the leader, in entries.
     pub lag: Option<u64>,
     /// The member's lag behind the leader, in milliseconds.
     pub lag_ms: Option<u64>,
 }
 
-/// A problem that needs an operator's attention.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Concern {
-    /// A description of the problem.
-    pub what: String,
-    /// The affected groups. Empty if the problem is not about a group.
-    pub groups: Vec<GroupName>,
+labelled_enum! {
+    /// The health of a group.
+    Health {
+        /// The group has a leader, and no member is dead.
+        Healthy = "healthy",
+        /// The group has a leader, but some members are dead or have failed.
+        Degraded = "degraded",
+        /// The group has no leader, but enough voters are alive to elect one.
+        Leaderless = "leaderless",
+        /// No majority is available.
+        Lost = "lost",
+        /// The group has not been bootstrapped yet.
+        NotBootstrapped = "unfounded",
+    }
+}
+
+labelled_enum! {
+    /// The role of a group member.
+    Role {
+        /// The member leads the group.
+        Leader = "leader",
+        /// The member votes, but does not lead.
+        Voter = "voter",
+        /// The member receives the log, but does not vote.
+        Learner = "learner",
+        /// The node has not joined the group yet.
+        Joining = "coming",
+    }
+}
+
+labelled_enum! {
+    /// The liveness of a group member.
+    Life {
+        /// The member responds.
+        Alive = "alive",
+        /// The member does not respond.
+        Dead = "dead",
+        /// The member's replica has stopped after an error.
+        Failed = "failed",
+        /// There is no evidence either way.
+        Unknown = "unknown",
+    }
+}
+
+labelled_enum! {
+    /// The state of an operation in the response to `GET /admin/operations`.
+    OperationState {
+        /// The operation is in progress.
+        Running = "running",
+        /// The operation has succeeded.
+        Done = "done",
+        /// The operation has ended with an error.
+        Failed = "failed",
+        /// The operation has been cancelled.
+        Cancelled = "cancelled",
+    }
 }
 
 impl Overview {
@@ -278,7 +299,7 @@ impl Overview {
             nodes.push(NodeSeen::new(view, release, &status, &state));
         }
 
-        let mut overview = Self {
+        Ok(Self {
             cluster: transport.credentials().identity().cluster().to_string(),
             node: me,
             formed: manager.formation()?.is_done(),
@@ -287,8 +308,6 @@ impl Overview {
             zones: zones(&nodes, &status, &state),
             nodes,
             awaiting_addition: status.awaiting_addition.clone(),
-            concerns: Vec::new(),
-            diagnosis: None,
             operations: running_operations(&listed),
             has_unfinished_repair: has_unfinished_repair(&listed),
             groups: groups.into_iter().map(GroupSeen::new).collect(),
@@ -308,19 +327,7 @@ impl Overview {
                 .collect(),
             rebalancing: manager.rebalancing()?,
             copies: copies(manager, &state),
-        };
-        // The diagnosis is derived from all the other fields.
-        let diagnosis = Diagnosis::of(&overview);
-        overview.concerns = diagnosis
-            .findings
-            .iter()
-            .map(|finding| Concern {
-                what: finding.cause.clone(),
-                groups: finding.groups.clone(),
-            })
-            .collect();
-        overview.diagnosis = Some(diagnosis);
-        Ok(overview)
+        })
     }
 }
 
@@ -357,7 +364,7 @@ fn copies(manager: &RaftManager, state: &MetaState) -> Vec<CopySeen> {
         copies.push(CopySeen {
             node,
             group: name.clone(),
-            stage: copy.stage.label().to_owned(),
+            stage: copy.stage.into(),
             bytes: copy.bytes,
             total: copy.total,
             remaining_ms: copy.remaining().map(millis),
@@ -395,10 +402,6 @@ impl NodeSeen {
     /// Returns whether the node has responded to the node that served the overview.
     pub(crate) const fn is_responding(&self) -> bool {
         self.silent.is_none()
-    }
-
-    pub(crate) fn membership_state(&self) -> Option<NodeStanding> {
-        labels::membership_state(self.standing.as_deref()?)
     }
 
     pub(crate) fn refused_handshake(&self) -> Option<RefusedHandshake<'_>> {
@@ -467,7 +470,7 @@ impl NodeSeen {
 
         Self {
             node: view.node,
-            standing: view.standing.map(|standing| standing.to_string()),
+            standing: view.standing.map(Labelled::Known),
             silent: match &view.reach {
                 Reach::Unreachable(reason) => Some(reason.clone()),
                 _ => None,
@@ -551,30 +554,7 @@ fn is_hidden(node: u64, nodes: &[NodeView]) -> bool {
 impl GroupSeen {
     /// Returns whether the group responds to requests. An unused group always counts as served.
     pub fn is_served(&self) -> bool {
-        self.is_unused || self.verdict().is_served()
-    }
-
-    pub(crate) fn health(&self) -> Option<Health> {
-        Health::from_label(&self.health)
-    }
-
-    /// Returns the verdict, or an estimate if the overview comes from an earlier version.
-    pub(crate) fn verdict(&self) -> Cow<'_, GroupVerdict> {
-        if let Some(verdict) = &self.verdict {
-            return Cow::Borrowed(verdict);
-        }
-        let mut verdict = GroupVerdict::default();
-        for member in self.members.iter().filter(|member| member.is_voter()) {
-            let state = if member.is_down() {
-                VoterState::Down
-            } else if self.leader.is_some() {
-                VoterState::Working
-            } else {
-                VoterState::Storing
-            };
-            verdict.voters.push(Voter::new(member.node, state));
-        }
-        Cow::Owned(verdict)
+        self.is_unused || self.verdict.is_served()
     }
 
     fn new(view: &GroupView) -> Self {
@@ -600,9 +580,9 @@ impl GroupSeen {
             name: view.name.clone(),
             leader: view.leader,
             term: view.term.clone(),
-            health: health.label().to_owned(),
+            health: health.into(),
             settled: view.settled,
-            verdict: Some(view.verdict.clone()),
+            verdict: view.verdict.clone(),
             is_unused: view.is_unused,
             members,
         }
@@ -610,18 +590,8 @@ impl GroupSeen {
 }
 
 impl MemberSeen {
-    fn is_voter(&self) -> bool {
-        matches!(
-            Role::from_label(&self.role),
-            Some(Role::Leader | Role::Voter)
-        )
-    }
-
     pub(crate) fn is_down(&self) -> bool {
-        matches!(
-            Life::from_label(&self.life),
-            Some(Life::Dead | Life::Failed)
-        )
+        self.life == Life::Dead || self.life == Life::Failed
     }
 
     fn new(view: &MemberView, role: Option<GroupRole>, leader: Option<u64>) -> Self {
@@ -645,8 +615,8 @@ impl MemberSeen {
         };
         Self {
             node: view.node,
-            role: role.label().to_owned(),
-            life: life.label().to_owned(),
+            role: role.into(),
+            life: life.into(),
             lag: view.lag_entries,
             lag_ms: view.lag.map(millis),
         }

@@ -27,10 +27,7 @@ use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use crate::Refusal;
-
-/// The name of the Unix socket in a node's data directory.
-pub const SOCKET: &str = "admin.sock";
+use crate::{Refusal, SOCKET};
 
 /// The number of connections that a server handles concurrently. At the limit, the oldest one that
 /// has not sent a request is closed, so that idle clients cannot delay a probe.

@@ -2,7 +2,71 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers fail the test by panicking")]
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
+use std::thread;
+
+use quicraft_admin::diagnosis::DiagnosedOverview;
+
+/// An overview with every label that this version knows, and with some that it does not know.
+const OVERVIEW: &str = include_str!("recorded/overview.json");
+
+const OPERATIONS: &str = include_str!("recorded/operations.json");
+
+/// Runs the command against a server that sends `response` once, and returns the output.
+fn output_for(arguments: &str, response: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut request = BufReader::new(&stream).lines();
+        while !request.next().unwrap().unwrap().is_empty() {}
+        let length = response.len();
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
+        stream.write_all((head + response).as_bytes()).unwrap();
+    });
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+    command.arg(format!("--url={address}"));
+    let output = command.args(arguments.split(' ')).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn reports_have_the_recorded_output() {
+    for (arguments, response, expected) in [
+        ("status", OVERVIEW, include_str!("recorded/status.txt")),
+        (
+            "status --verbose",
+            OVERVIEW,
+            include_str!("recorded/status-verbose.txt"),
+        ),
+        ("status --json", OVERVIEW, OVERVIEW),
+        ("groups", OVERVIEW, include_str!("recorded/groups.txt")),
+        ("members", OVERVIEW, include_str!("recorded/members.txt")),
+        (
+            "operations",
+            OPERATIONS,
+            include_str!("recorded/operations.txt"),
+        ),
+        ("operations --json", OPERATIONS, OPERATIONS),
+    ] {
+        assert_eq!(output_for(arguments, response), expected, "{arguments}");
+    }
+}
+
+#[test]
+fn recorded_facts_have_the_recorded_diagnosis() {
+    let response = DiagnosedOverview::new(serde_json::from_str(OVERVIEW).unwrap());
+    let json = serde_json::to_string_pretty(&response).unwrap();
+    // The first difference is easier to read than both documents.
+    let difference = json
+        .lines()
+        .zip(OVERVIEW.lines())
+        .find(|(line, recorded)| line != recorded);
+    assert_eq!(difference, None);
+}
 
 /// Runs the command in an empty directory, and returns its error message.
 fn error_of(arguments: &str) -> String {

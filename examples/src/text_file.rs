@@ -25,30 +25,20 @@ pub fn read_text(path: &Path) -> io::Result<String> {
             "it is larger than 1 MiB, so it is probably the wrong file",
         ));
     }
-    decode(bytes).ok_or_else(|| invalid("it is not valid UTF-8 text; save it as UTF-8"))
+    decode(&bytes).ok_or_else(|| invalid("it is not valid UTF-8 text; save it as UTF-8"))
 }
 
 fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    // UTF-16 starts with a two-byte mark that gives its byte order.
-    let decode_unit = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => {
-            let text = String::from_utf8(bytes).ok()?;
-            return Some(text.trim_start_matches('\u{feff}').to_owned());
-        }
-    };
-    let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| decode_unit(*pair)).collect();
-    if rest.is_empty() {
-        String::from_utf16(&units).ok()
-    } else {
-        None
+fn decode(bytes: &[u8]) -> Option<String> {
+    // A byte order mark overrides the encoding.
+    let (text, _encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if has_errors {
+        return None;
     }
+    Some(text.into_owned())
 }
 
 #[cfg(test)]
@@ -68,14 +58,14 @@ mod tests {
             wide(u16::to_le_bytes),
             wide(u16::to_be_bytes),
         ] {
-            assert_eq!(decode(bytes).as_deref(), Some(text));
+            assert_eq!(decode(&bytes).as_deref(), Some(text));
         }
         for bytes in [
             b"Schl\xfcssel".as_slice(),
             b"\xff\xfea",
             b"\xff\xfe\x00\xd8",
         ] {
-            assert_eq!(decode(bytes.to_vec()), None, "{bytes:?}");
+            assert_eq!(decode(bytes), None, "{bytes:?}");
         }
     }
 

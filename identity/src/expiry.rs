@@ -22,6 +22,14 @@ pub enum CredentialPart {
 }
 
 impl CredentialPart {
+    /// All parts.
+    pub const ALL: &[Self] = &[
+        Self::Certificate,
+        Self::Authority,
+        Self::Crl,
+        Self::Intermediate,
+    ];
+
     /// Returns a short, stable name: `certificate`, `ca`, `crl` or `intermediate`.
     pub const fn label(self) -> &'static str {
         match self {

@@ -8,6 +8,7 @@
 
 use std::mem;
 
+use encoding_rs::UTF_8;
 use rustls_pki_types::pem::{PemObject, SectionKind};
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -21,9 +22,9 @@ const DASHES: &str = "-----";
 /// Parses all objects of type `T` from PEM data. `T` can be `CertificateDer`, `PrivateKeyDer` or
 /// another PEM type from rustls-pki-types.
 ///
-/// The input may be UTF-8 or UTF-16, with or without a byte order mark. Lines may be indented and
-/// use any line ending, and several sections may share a line. Lines that begin with `#`, `;` or
-/// `//` are comments.
+/// The input may be UTF-8, or UTF-16 with a byte order mark. Lines may be indented and use any line
+/// ending, and several sections may share a line. Lines that begin with `#`, `;` or `//` are
+/// comments.
 ///
 /// # Errors
 ///
@@ -114,51 +115,23 @@ pub fn is_encrypted(pem: &[u8]) -> bool {
     decode(pem).is_ok_and(|text| text.contains("ENCRYPTED"))
 }
 
-/// Converts PEM input from UTF-8 or UTF-16 to a string. The string is allocated once at its full
-/// size, because growing it could leave copies of a private key in memory.
+/// Converts PEM input to a string. Invalid bytes become U+FFFD, which is harmless in a comment that
+/// uses a legacy code page, but is refused in base64.
 fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
-    /// "BEGIN" in UTF-16. The pattern matches both byte orders.
-    const WIDE: &[u8] = b"B\0E\0G\0I\0N";
-    /// "BEGIN" in UTF-8.
-    const NARROW: &[u8] = b"BEGIN";
+    let mut decoder = UTF_8.new_decoder();
+    // The string never grows, because that could leave copies of a private key in memory.
+    let capacity = decoder.max_utf8_buffer_length(pem.len());
+    let mut text = Zeroizing::new(String::with_capacity(capacity.unwrap_or_default()));
+    let is_last = true;
+    let (_result, _read, _has_errors) = decoder.decode_to_string(pem, &mut text, is_last);
 
-    let mut wide_offsets = pem
-        .windows(WIDE.len())
-        .enumerate()
-        .filter(|(_, window)| *window == WIDE)
-        .map(|(offset, _)| offset);
-    if pem.contains(&0)
-        && let Some(first) = wide_offsets.next()
-    {
-        // Concatenating files with `cat` can mix encodings, and no single decoding can read the
-        // result.
-        let mixes_byte_orders = wide_offsets.any(|offset| offset % 2 != first % 2);
-        if mixes_byte_orders || pem.windows(NARROW.len()).any(|window| window == NARROW) {
-            return Err(InvalidPem::MixedEncodings);
-        }
-
-        // In big-endian text, each letter follows a zero byte, so the pattern starts at an odd offset.
-        let read_unit = if first % 2 == 0 {
-            u16::from_le_bytes
-        } else {
-            u16::from_be_bytes
-        };
-        let (pairs, _odd_byte) = pem.as_chunks::<2>();
-        let units = pairs.iter().map(|pair| read_unit(*pair));
-        // Two bytes of UTF-16 become at most three bytes of UTF-8.
-        let mut text = Zeroizing::new(String::with_capacity(pem.len() / 2 * 3));
-        text.extend(char::decode_utf16(units).map(|decoded| decoded.unwrap_or('?')));
-        return Ok(text);
-    }
-
-    let mut text = Zeroizing::new(String::with_capacity(pem.len()));
-    for chunk in pem.utf8_chunks() {
-        text.push_str(chunk.valid());
-        // Replace invalid bytes with `?`, which is harmless in a comment that uses a legacy code
-        // page but is refused in base64.
-        if !chunk.invalid().is_empty() {
-            text.push('?');
-        }
+    // A section in another encoding would look like a comment, and be skipped.
+    let count = |marker: &[u8]| {
+        let windows = pem.windows(marker.len());
+        windows.filter(|window| *window == marker).count()
+    };
+    if text.matches("BEGIN").count() < count(b"BEGIN") + count(b"B\0E\0G\0I\0N") {
+        return Err(InvalidPem::MixedEncodings);
     }
     Ok(text)
 }
@@ -259,10 +232,10 @@ fn is_broken_marker(text: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidPem {
-    /// The input consists of concatenated files that have different text encodings.
+    /// The input is UTF-16 without a byte order mark, or consists of concatenated files that have
+    /// different text encodings.
     #[error(
-        "the file mixes UTF-16 with another encoding; save each part as UTF-8 and concatenate \
-         them again"
+        "the file has UTF-16 without a byte order mark, or mixes encodings; save each part as UTF-8"
     )]
     MixedEncodings,
     /// The input is binary data rather than PEM text.

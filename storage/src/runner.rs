@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::task::message_of;
 use quicraft_transport::{GroupId, Redacted};
 use tokio::sync::Semaphore;
 
@@ -119,13 +120,7 @@ impl Runner {
 /// have left half changed.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let message = if let Some(formatted) = panic.downcast_ref::<String>() {
-            formatted.as_str()
-        } else if let Some(&literal) = panic.downcast_ref::<&str>() {
-            literal
-        } else {
-            "no message"
-        };
+        let message = message_of(&*panic).unwrap_or("no message");
         Err(io::Error::other(Redacted::new("it panicked", message)))
     })
 }

@@ -182,10 +182,11 @@ impl Future for OwnedTask {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let polled = catch_unwind(AssertUnwindSafe(|| self.task.as_mut().poll(context)));
         polled.unwrap_or_else(|panic| {
+            let message = message_of(&*panic).unwrap_or_default();
             // Nothing is logged here, because the logger may be what has panicked.
             self.owner.0.failure.get_or_init(|| TaskFailure {
                 task: name_of(self.type_name),
-                message: message_of(&*panic),
+                message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
             });
             Poll::Ready(())
         })
@@ -212,15 +213,12 @@ fn name_of(type_name: &str) -> String {
     segments.join("::")
 }
 
-fn message_of(panic: &(dyn Any + Send)) -> String {
-    let message = if let Some(literal) = panic.downcast_ref::<&str>() {
-        *literal
-    } else if let Some(formatted) = panic.downcast_ref::<String>() {
-        formatted.as_str()
-    } else {
-        ""
-    };
-    message.chars().take(MESSAGE_CHARS_MAX).collect()
+/// Returns the message of a panic, unless its payload is not a string.
+pub fn message_of(panic: &(dyn Any + Send)) -> Option<&str> {
+    match panic.downcast_ref::<&str>() {
+        Some(literal) => Some(literal),
+        None => panic.downcast_ref::<String>().map(String::as_str),
+    }
 }
 
 #[cfg(test)]

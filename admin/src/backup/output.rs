@@ -1,11 +1,12 @@
 //! Writes a backup to standard output, or to a file that has its final name only once it is complete
 //! and synced.
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use quicraft_manager::backup::SyncingFile;
+use tempfile::{NamedTempFile, TempPath};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
 
 use super::{FileError, is_standard_stream};
@@ -14,12 +15,10 @@ use super::{FileError, is_standard_stream};
 pub(crate) struct Output {
     stream: Stream,
     path: PathBuf,
-    /// The temporary name, until the file is renamed.
-    part: Option<PathBuf>,
 }
 
 enum Stream {
-    File(SyncingFile),
+    File(Box<SyncingFile>),
     Standard(Stdout),
 }
 
@@ -27,26 +26,14 @@ impl Output {
     /// Creates the temporary file for `path`, which must not exist. Only the owner can read it,
     /// because it holds all of the application's data.
     pub(crate) fn create(path: &Path) -> Result<Self, FileError> {
-        let mut output = Self {
-            stream: Stream::Standard(tokio::io::stdout()),
+        let stream = Stream::create(path).map_err(|source| FileError::Output {
             path: path.to_owned(),
-            part: None,
-        };
-        if is_standard_stream(path) {
-            if io::stdout().is_terminal() {
-                let reason = "standard output is a terminal; redirect it, or name a file";
-                return Err(output.error(io::Error::other(reason)));
-            }
-            return Ok(output);
-        }
-
-        let mut part = path.as_os_str().to_owned();
-        part.push(".part");
-        let file = create_locked(path, part.as_ref()).map_err(|error| output.error(error))?;
-        output.part = Some(part.into());
-        let file = SyncingFile::new(file).map_err(|error| output.error(error))?;
-        output.stream = Stream::File(file);
-        Ok(output)
+            source,
+        })?;
+        Ok(Self {
+            stream,
+            path: path.to_owned(),
+        })
     }
 
     pub(crate) fn writer(&mut self) -> &mut (dyn AsyncWrite + Send + Unpin) {
@@ -65,30 +52,38 @@ impl Output {
     }
 
     /// Flushes the output. A file is also synced, and gets its final name.
-    pub(crate) async fn finish(mut self) -> Result<(), FileError> {
-        let finished = match (&mut self.stream, &self.part) {
-            (Stream::File(file), Some(part)) => file.persist(part, &self.path).await,
-            _ => self.writer().flush().await,
+    pub(crate) async fn finish(self) -> Result<(), FileError> {
+        let Self { stream, path } = self;
+        let finished = match stream {
+            Stream::File(file) => file.persist().await,
+            Stream::Standard(mut stdout) => stdout.flush().await,
         };
-        finished.map_err(|error| self.error(error))?;
-        self.part = None;
-        Ok(())
+        finished.map_err(|source| FileError::Output { path, source })
     }
 }
 
-impl Drop for Output {
-    fn drop(&mut self) {
-        if let Some(part) = &self.part {
-            // If the file cannot be removed, the next attempt overwrites it.
-            drop(fs::remove_file(part));
+impl Stream {
+    fn create(path: &Path) -> io::Result<Self> {
+        if !is_standard_stream(path) {
+            let file = SyncingFile::new(create_part(path)?, path.to_owned())?;
+            return Ok(Self::File(Box::new(file)));
         }
+        if io::stdout().is_terminal() {
+            let reason = "standard output is a terminal; redirect it, or name a file";
+            return Err(io::Error::other(reason));
+        }
+        Ok(Self::Standard(tokio::io::stdout()))
     }
 }
 
-fn create_locked(path: &Path, part: &Path) -> io::Result<fs::File> {
+/// Creates and locks the file `PATH.part`. The name is fixed, so that the next attempt or a script can
+/// remove what a killed command has left behind.
+fn create_part(path: &Path) -> io::Result<NamedTempFile> {
     if path.try_exists()? {
         return Err(io::Error::other("it already exists; choose another name"));
     }
+    let mut part = path.as_os_str().to_owned();
+    part.push(".part");
     let mut options = OpenOptions::new();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -96,11 +91,12 @@ fn create_locked(path: &Path, part: &Path) -> io::Result<fs::File> {
         .write(true)
         .create(true)
         .truncate(false)
-        .open(part)?;
+        .open(&part)?;
     // If the temporary file already exists and is not locked, a killed command left it behind, so
     // it can be overwritten.
     fs4::FileExt::try_lock(&file)
         .map_err(|error| io::Error::other(format!("another process is writing it: {error}")))?;
-    file.set_len(0)?;
-    Ok(file)
+    let partial = NamedTempFile::from_parts(file, TempPath::try_from_path(part)?);
+    partial.as_file().set_len(0)?;
+    Ok(partial)
 }

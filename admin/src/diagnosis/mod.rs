@@ -5,6 +5,7 @@ mod advice;
 mod causes;
 mod effects;
 mod reported;
+mod response;
 #[cfg(test)]
 mod tests;
 mod tolerance;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::advice::{Advice, Step};
 use self::causes::Cause;
 use self::effects::{Effect, Effects};
+pub use self::response::{Concern, DiagnosedOverview};
 use self::words::{count, sentence};
 use crate::overview::Overview;
 
@@ -62,8 +64,7 @@ pub struct Finding {
     pub effects: Vec<String>,
     /// The action that an operator should take.
     pub remedy: String,
-    /// The action in `remedy` as structured data. A node of version 0.1.5 or earlier sends none.
-    #[serde(default)]
+    /// The action in `remedy` as structured data.
     pub advice: Advice,
     /// The errors behind the cause, which may be long.
     pub details: Vec<String>,

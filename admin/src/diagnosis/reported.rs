@@ -1,9 +1,7 @@
 //! Parses the text that nodes report. No other module of the diagnosis looks inside that text.
 //!
-//! Nodes of every version send their errors as sentences. These contain the messages of the
-//! application and of the operating system, so they have no typed form.
-
-use crate::overview::Concern;
+//! Nodes send their errors as sentences. These contain the messages of the application and
+//! of the operating system, so they have no typed form.
 
 /// The longest quotation of an error's cause, in characters.
 const QUOTE_MAX: usize = 110;
@@ -38,11 +36,6 @@ impl ReportedError<'_> {
     pub(super) fn is_not_valid_yet(self) -> bool {
         self.0.contains("not valid yet")
     }
-}
-
-/// Returns whether a concern from an earlier version quotes the health report of a node.
-pub(super) fn is_health_report(concern: &Concern) -> bool {
-    concern.what.contains(" reports that ")
 }
 
 fn on_one_line(text: &str, chars_max: usize) -> String {

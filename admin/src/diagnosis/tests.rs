@@ -23,8 +23,18 @@ fn diagnose_with(
             let life = if down.contains(id) { "dead" } else { "alive" };
             json!({ "node": id, "role": "voter", "life": life })
         });
+        let leader = up.first().filter(|_| up.len() * 2 > voters.len());
+        let states = voters.iter().map(|id| {
+            let state = match leader {
+                _ if down.contains(id) => "down",
+                Some(_) => "working",
+                None => "storing",
+            };
+            json!({ "node": id, "state": state })
+        });
         json!({
-            "name": name, "leader": up.first().filter(|_| up.len() * 2 > voters.len()), "term": "1",
+            "name": name, "leader": leader, "term": "1", "is_unused": false,
+            "verdict": { "voters": states.collect::<Vec<_>>(), "factor": voters.len() },
             "health": "healthy", "settled": true, "members": members.collect::<Vec<_>>(),
         })
     };
@@ -38,6 +48,7 @@ fn diagnose_with(
     let nodes = (1..=5).map(|id| {
         let mut node = json!({
             "node": id, "raft": "", "http": "", "leads": 0, "groups": 0, "replicas": 0, "leaders": 0,
+            "is_restarting": false, "is_departing": false, "is_hidden": false, "unlinked": [], "timing": [],
             "vitals": { "is_ready": true, "symptoms": [], "expiries": [] },
         });
         if down.contains(&id) {
@@ -50,7 +61,8 @@ fn diagnose_with(
         "cluster": "test", "node": 1, "formed": true, "can_change": false, "has_http_addresses": false,
         "nodes": nodes.collect::<Vec<_>>(), "groups": groups.chain((0..shards).map(shard)).collect::<Vec<_>>(),
         "zones": [], "certificate_ends": 0, "release": { "own": 1 }, "active_release": 1,
-        "is_release_held": false, "factors": {}, "concerns": [],
+        "is_release_held": false, "factors": {}, "copies": [], "operations": [],
+        "has_unfinished_repair": false, "awaiting_addition": {},
         "rebalancing": quicraft_manager::replication::Rebalancing::default(),
     });
     change_shard(&mut overview["groups"][1]);
@@ -587,7 +599,7 @@ fn credentials_warn_before_they_lock_nodes_out() {
 }
 
 /// Returns the causes for nodes with the given lists. Each list is a CA, a time of issue, and one
-/// letter for each revoked certificate. The remaining nodes are too old to report their lists.
+/// letter for each revoked certificate. The remaining nodes do not report their lists.
 fn causes_of_crls(nodes: &[&[(&str, u64, &str)]]) -> Vec<String> {
     let diagnosis = diagnose(5, &[], |id, node| {
         let list = |&(ca, time, revoked): &(&str, u64, &str)| json!({ "scope_hash": ca, "this_update": time, "revoked": revoked.len(), "revoked_hash": revoked });

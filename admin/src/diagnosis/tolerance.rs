@@ -11,7 +11,7 @@ pub(super) fn describe(overview: &Overview) -> String {
     // For each node that some groups cannot do without, the number of those groups.
     let mut dependent_groups = BTreeMap::<u64, usize>::new();
     for group in &overview.groups {
-        let verdict = group.verdict();
+        let verdict = &group.verdict;
         if !verdict.is_served() {
             continue;
         }

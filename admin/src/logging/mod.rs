@@ -22,6 +22,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use quicraft_transport::redacted::escape;
+use quicraft_transport::task::message_of;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -197,16 +198,11 @@ fn log_panic(queue: &NonBlocking, info: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");
     if tracing::enabled!(target: "quicraft::panic", Level::ERROR) {
-        let payload = info.payload();
-        let message = payload
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| payload.downcast_ref::<String>().map(String::as_str));
         tracing::error!(
             target: "quicraft::panic",
             thread = name,
             place = info.location().map(tracing::field::display),
-            message_of_panic = message,
+            message_of_panic = message_of(info.payload()),
             "panicked"
         );
     } else {

@@ -4,16 +4,18 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
+use quicraft_manager::health::Labelled;
 use quicraft_manager::operations::{OperationStatus, Outcome};
 use serde::Serialize;
 
 use super::context::{Context, SHORT_TIMEOUT};
+use crate::overview::OperationState;
 use crate::{Refusal, deadline_of};
 
 /// The response to `/admin/operations`.
 #[derive(Serialize)]
 pub(super) struct Listed {
-    /// Whether the cluster records its operations.
+    /// Whether the cluster records its operations. Only a node of 0.1.6 may say that it does not.
     recorded: bool,
     operations: Vec<Seen>,
 }
@@ -22,7 +24,7 @@ pub(super) struct Listed {
 struct Seen {
     id: u64,
     operation: String,
-    state: &'static str,
+    state: Labelled<OperationState>,
     /// The progress of an operation that is running, or the reason why it has failed.
     detail: String,
     can_cancel: bool,
@@ -31,15 +33,15 @@ struct Seen {
 impl From<OperationStatus> for Seen {
     fn from(status: OperationStatus) -> Self {
         let (state, detail) = match status.outcome {
-            None => ("running", status.progress),
-            Some(Outcome::Done) => ("done", String::new()),
-            Some(Outcome::Failed(reason)) => ("failed", reason),
-            Some(_) => ("cancelled", String::new()),
+            None => (OperationState::Running, status.progress),
+            Some(Outcome::Done) => (OperationState::Done, String::new()),
+            Some(Outcome::Failed(reason)) => (OperationState::Failed, reason),
+            Some(_) => (OperationState::Cancelled, String::new()),
         };
         Self {
             id: status.id,
             operation: status.intent.to_string(),
-            state,
+            state: state.into(),
             detail,
             can_cancel: status.can_cancel,
         }
@@ -50,7 +52,7 @@ pub(super) async fn list(
     State(Context { manager, .. }): State<Context>,
 ) -> Result<Json<Listed>, Refusal> {
     Ok(Json(Listed {
-        recorded: manager.cluster_state()?.records_operations(),
+        recorded: true,
         operations: manager
             .list_operations()?
             .into_iter()

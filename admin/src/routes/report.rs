@@ -71,8 +71,8 @@ pub(super) async fn file(
         Ok(Some(text)) => Ok(Json(text)),
         Ok(None) => {
             let error = format!(
-                "node {node} cannot provide {name}, because it runs an older version, has not enabled \
-                 the operator's tools, or exports its metrics itself"
+                "node {node} cannot provide {name}, because it has not enabled the operator's tools, \
+                 or exports its metrics itself"
             );
             Err(Refusal::new(StatusCode::NOT_FOUND, error))
         }

@@ -18,6 +18,7 @@ use quicraft_manager::{GroupName, GroupView, NodeView, Problem};
 use serde::Serialize;
 
 use super::context::{Access, Context};
+use crate::diagnosis::DiagnosedOverview;
 use crate::events::Recent;
 use crate::overview::Overview;
 use crate::{Refusal, deadline_of};
@@ -52,12 +53,12 @@ pub(super) async fn overview(
     State(context): State<Context>,
     Extension(access): Extension<Access>,
     headers: HeaderMap,
-) -> Result<Json<Overview>, Refusal> {
+) -> Result<Json<DiagnosedOverview>, Refusal> {
     let deadline = deadline_of(&headers, STATUS_TIMEOUT)?;
     let mut overview = Overview::collect(&context.manager, deadline).await?;
     overview.can_change = access == Access::Full;
     overview.has_http_addresses = context.application.has_http_addresses();
-    Ok(Json(overview))
+    Ok(Json(DiagnosedOverview::new(overview)))
 }
 
 pub(super) async fn events(

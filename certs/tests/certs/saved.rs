@@ -64,7 +64,6 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("UTF-16 of Windows", utf16(&marked, u16::to_le_bytes)),
         ("UTF-16, big-endian", utf16(&marked, u16::to_be_bytes)),
-        ("UTF-16 without a mark", utf16(text, u16::to_le_bytes)),
         ("CRLF", lines("", "\r\n")),
         ("CR alone", lines("", "\r")),
         ("indented in YAML", lines("    ", "\n")),
@@ -200,11 +199,21 @@ fn truncated_mixed_or_binary_input_is_refused() {
         read_pem::<CertificateDer<'_>>(ca.replace("-----BEGIN CERTIFICATE-----", "").as_bytes()),
         Err(InvalidPem::BrokenMarker { line: end })
     );
-    let mixed = [ca.as_bytes(), &utf16(&ca, u16::to_le_bytes)].concat();
-    assert_eq!(
-        read_pem::<CertificateDer<'_>>(&mixed),
-        Err(InvalidPem::MixedEncodings)
-    );
+    let marked = format!("\u{feff}{ca}");
+    let little_endian = utf16(&marked, u16::to_le_bytes);
+    let big_endian = utf16(&marked, u16::to_be_bytes);
+    for unreadable in [
+        utf16(&ca, u16::to_le_bytes),
+        utf16(&ca, u16::to_be_bytes),
+        [ca.as_bytes(), &little_endian].concat(),
+        [&little_endian, ca.as_bytes()].concat(),
+        [little_endian, big_endian].concat(),
+    ] {
+        assert_eq!(
+            read_pem::<CertificateDer<'_>>(&unreadable),
+            Err(InvalidPem::MixedEncodings)
+        );
+    }
     let binary = CertificateDer::from_pem_slice(ca.as_bytes()).unwrap();
     assert_eq!(
         read_pem::<CertificateDer<'_>>(&binary),

@@ -10,8 +10,11 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 
 const STAMP: &str = "identity.toml";
+/// The start of the name of the stamp file while it is being written.
+const NEW_STAMP: &str = "identity.toml.new";
 const LOCK: &str = "lock";
 const DATABASE: &str = "kv.redb";
 const SNAPSHOTS: &str = "snapshots";
@@ -306,8 +309,8 @@ fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     };
     for entry in entries {
         let name = entry.map_err(failed("read", folder))?.file_name();
-        let allowed = [LOST_AND_FOUND, LOCK, GITIGNORE, &temporary_stamp()];
-        if !allowed.iter().any(|allowed| name == *allowed) {
+        let name = name.to_string_lossy();
+        if ![LOST_AND_FOUND, LOCK, GITIGNORE].contains(&&*name) && !name.starts_with(NEW_STAMP) {
             return Err(FolderError::Unstamped {
                 path: folder.to_owned(),
             });
@@ -350,27 +353,21 @@ fn take_lock(folder: &Path) -> Result<File, FolderError> {
     }
 }
 
-fn temporary_stamp() -> String {
-    format!("{STAMP}.new")
-}
-
 /// Writes `stamp` to the directory's `identity.toml`. The file is replaced atomically, so a crash
 /// never leaves it partly written.
 fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     let path = folder.join(STAMP);
-    let temporary = folder.join(temporary_stamp());
     let text = toml::to_string(stamp)
         .map_err(|error| io_error("write", &path, io::Error::other(error)))?;
-    write_and_rename(&text, &temporary, &path).map_err(failed("write", &path))?;
+    let write = || -> io::Result<()> {
+        let mut file = NamedTempFile::with_prefix_in(NEW_STAMP, folder)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        Ok(())
+    };
+    write().map_err(failed("write", &path))?;
     sync_folder(folder)
-}
-
-/// Writes `text` to the file `temporary`, syncs that file, and renames it to `path`.
-fn write_and_rename(text: &str, temporary: &Path, path: &Path) -> io::Result<()> {
-    let mut file = File::create(temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }
 
 /// Syncs a directory, so that files created or renamed in it survive a power failure.

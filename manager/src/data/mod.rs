@@ -7,6 +7,7 @@ pub(crate) mod data_loss;
 pub(crate) mod error;
 pub(crate) mod group_name;
 pub mod health;
+pub(crate) mod label;
 pub(crate) mod meta;
 pub mod operations;
 pub mod replication;

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_manager::backup::{BackupFile, BackupSummary, SyncingFile};
+use quicraft_manager::backup::{BackupFile, BackupSummary, Coverage, SyncingFile};
 use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
 use quicraft_manager::{ClusterSpec, FactoryError, GroupName};
 use quicraft_storage::{Storage, StorageError};
-use tokio::fs::File;
 
 use super::start::Checked;
 use super::{Node, NodeBuilder};
@@ -20,14 +19,6 @@ use crate::shard::{Factory, Families, Host, Types};
 
 /// How long the snapshot of one shard may make no progress during a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-
-/// The shards that a backup must contain.
-#[derive(Clone, Copy)]
-enum Coverage {
-    Complete,
-    /// A shard that cannot provide a snapshot is left out.
-    Partial,
-}
 
 /// # Backups
 impl Node {
@@ -73,22 +64,12 @@ impl Node {
         coverage: Coverage,
     ) -> BoxFuture<'a, Result<BackupSummary, Error>> {
         Box::pin(async move {
-            let mut output = Output::create(path).await?;
-            let manager = self.manager();
-            let file = &mut output.file;
-            let summary = match coverage {
-                Coverage::Complete => {
-                    manager
-                        .backup(file, SNAPSHOT_TIMEOUT, |_progress| {})
-                        .await?
-                }
-                Coverage::Partial => {
-                    manager
-                        .backup_partial(file, SNAPSHOT_TIMEOUT, |_progress| {})
-                        .await?
-                }
-            };
-            output.finish().await?;
+            let mut file = create_output(path).await?;
+            let summary = self
+                .manager()
+                .write_backup(&mut file, SNAPSHOT_TIMEOUT, coverage, &mut |_progress| {})
+                .await?;
+            file.persist().await.map_err(Error::io("write", path))?;
             Ok(summary)
         })
     }
@@ -144,14 +125,12 @@ impl NodeBuilder {
     /// Returns an error if the node is running or has no data, if the file cannot be written, or if
     /// a shard is unusable and not [discarded](Self::discard_shards).
     pub async fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
-        let mut output = Output::create(path.as_ref()).await?;
+        let path = path.as_ref();
+        let mut file = create_output(path).await?;
         let stopped = self.open_stopped().await?;
-        let exported = stopped
-            .node
-            .export(&stopped.cluster_name, &mut output.file)
-            .await;
+        let exported = stopped.node.export(&stopped.cluster_name, &mut file).await;
         close(&stopped.storage, exported).await?;
-        output.finish().await
+        file.persist().await.map_err(Error::io("write", path))
     }
 
     /// Turns this node into a new cluster, after the majority of the old cluster has been lost for
@@ -303,55 +282,8 @@ async fn close<T>(storage: &Storage, result: Result<T, impl Into<Error>>) -> Res
     Ok(value)
 }
 
-/// A file that gets its name only when it is complete. Dropping it removes the partial file.
-struct Output {
-    file: SyncingFile,
-    path: PathBuf,
-    partial: PathBuf,
-}
-
-impl Output {
-    async fn create(path: &Path) -> Result<Self, Error> {
-        let mut partial = path.as_os_str().to_owned();
-        let random: u32 = quicraft_transport::chance::random();
-        partial.push(format!(".{random:08x}.partial"));
-
-        let mut options = File::options();
-        options.write(true).create_new(true);
-        // Only the owner may access the file, because it holds all of the application's data.
-        #[cfg(unix)]
-        options.mode(0o600);
-        let file = options
-            .open(&partial)
-            .await
-            .map_err(Error::io("create", path))?;
-
-        let file = match SyncingFile::new(file.into_std().await) {
-            Ok(file) => file,
-            Err(error) => {
-                drop(std::fs::remove_file(&partial));
-                let to_error = Error::io("create", path);
-                return Err(to_error(error));
-            }
-        };
-        Ok(Self {
-            file,
-            path: path.to_owned(),
-            partial: partial.into(),
-        })
-    }
-
-    async fn finish(mut self) -> Result<(), Error> {
-        self.file
-            .persist(&self.partial, &self.path)
-            .await
-            .map_err(Error::io("write", &self.path))
-    }
-}
-
-impl Drop for Output {
-    fn drop(&mut self) {
-        // After a successful rename, there is nothing to remove.
-        drop(std::fs::remove_file(&self.partial));
-    }
+async fn create_output(path: &Path) -> Result<SyncingFile, Error> {
+    SyncingFile::create(path)
+        .await
+        .map_err(Error::io("create", path))
 }

@@ -14,6 +14,8 @@ use crate::source::{LIBRARIES, Source, tree};
 
 const SHARD: &str = "quicraft/src/shard/";
 
+const ADMIN: &str = "admin/src/";
+
 const MANAGER: &str = "manager/src/";
 
 /// The directories of the manager that only group other modules.
@@ -159,7 +161,7 @@ fn modules_form_no_import_cycle() {
     };
     let found = LIBRARIES
         .iter()
-        .chain([&SHARD])
+        .chain([&ADMIN, &SHARD])
         .flat_map(|root| cycles(tree(), root));
     assert_none(found.filter(|cycle| !is_known(cycle)));
 }

@@ -29,9 +29,15 @@ impl Backoff {
     /// Returns the delay before the next attempt. `random` must be uniformly distributed between 0
     /// and 1.
     pub fn next_wait(&mut self, random: f64) -> Duration {
-        let step = self.step.min(self.max);
-        self.step = (step * 2).min(self.max);
-        step / 2 + (step / 2).mul_f64(random.clamp(0.0, 1.0))
+        let bound = self.next_bound();
+        bound / 2 + (bound / 2).mul_f64(random.clamp(0.0, 1.0))
+    }
+
+    /// Returns the delay before the next attempt, without jitter.
+    pub fn next_bound(&mut self) -> Duration {
+        let bound = self.step.min(self.max);
+        self.step = (bound * 2).min(self.max);
+        bound
     }
 
     /// Resets the delay to its minimum. Call this after a successful attempt.

@@ -8,15 +8,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::{StreamExt as _, stream};
 use quicraft_admin::backup::is_standard_stream;
-use quicraft_admin::diagnosis::Diagnosis;
+use quicraft_admin::diagnosis::DiagnosedOverview;
+use quicraft_admin::one_line;
 use quicraft_admin::overview::Overview;
-use quicraft_admin::{ClientError, one_line};
-use reqwest::StatusCode;
+use quicraft_manager::NodeStanding;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::session::{Failure, Session, printable, table};
-use crate::{labels, status};
+use crate::status;
 
 /// The directory in the archive that holds all files.
 const DIRECTORY: &str = "quicraft-report";
@@ -97,12 +97,11 @@ pub(crate) async fn run(session: &Session, path: &Path) -> Result<(), Failure> {
 
 async fn collect(session: &Session) -> Result<Report, Failure> {
     let overview_json: Value = session.get("/admin/overview").await?;
-    let overview: Overview =
-        serde_json::from_value(overview_json.clone()).map_err(Failure::Malformed)?;
-    let diagnosis = overview
-        .diagnosis
-        .clone()
-        .unwrap_or_else(|| Diagnosis::of(&overview));
+    let DiagnosedOverview {
+        overview,
+        diagnosis,
+        ..
+    } = DiagnosedOverview::from_json(&overview_json).map_err(Failure::Malformed)?;
 
     let mut report = Report::default();
     let is_verbose = true;
@@ -128,23 +127,13 @@ async fn add_node_files(
     overview: &Overview,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    // Check whether this node supports report files by requesting its own settings, which every
-    // supporting node provides.
-    if let Err(error) = node_file(session, overview.node, "settings.txt").await {
-        if refusal_status(&error) != Some(StatusCode::NOT_FOUND) {
-            return Err(error);
-        }
-        report.missing.push(format!(
-            "the files of all nodes: node {} runs an older version; run this command on an upgraded node",
-            overview.node
-        ));
-        return Ok(());
-    }
+    // A node always has its own settings, so this fails only if the caller may not read any files.
+    node_file(session, overview.node, "settings.txt").await?;
 
     let mut wanted = NODE_FILES.map(|name| (overview.node, name)).to_vec();
     for peer in &overview.nodes {
         let node = peer.node;
-        if node == overview.node || labels::is_removed(peer) {
+        if node == overview.node || peer.standing == Some(NodeStanding::Removed.into()) {
             continue;
         }
         match &peer.silent {
@@ -168,13 +157,6 @@ async fn node_file(session: &Session, node: u64, name: &str) -> Result<String, F
     }
     let value = serde_json::from_str(&text).map_err(Failure::Malformed)?;
     Ok(json_file(value))
-}
-
-const fn refusal_status(failure: &Failure) -> Option<StatusCode> {
-    match failure {
-        Failure::Client(ClientError::Refused { status, .. }) => Some(*status),
-        _ => None,
-    }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map`")]

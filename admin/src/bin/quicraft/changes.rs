@@ -135,11 +135,7 @@ async fn for_each_group<T: DeserializeOwned>(
 }
 
 pub(crate) async fn drain(session: &Session, node: u64, is_forced: bool) -> Result<(), Failure> {
-    let mut body = json!({ "node": node });
-    // Send the field only if it is needed, because earlier versions refuse unknown fields.
-    if is_forced {
-        body["force"] = true.into();
-    }
+    let body = json!({ "node": node, "force": is_forced });
     let timeout = session.timeout_or(DRAIN_TIMEOUT);
     move_leaders(session, "drain", body, timeout).await
 }
@@ -387,11 +383,8 @@ pub(crate) async fn rebuild(
     source: Option<u64>,
 ) -> Result<(), Failure> {
     let overview = session.overview().await?;
-    let mut body = json!({ "group": group, "node": node });
-    // Send the field only if it is needed, because earlier versions refuse unknown fields.
     if let Some(source) = source {
         check_replica(&overview, group, source)?;
-        body["source"] = source.into();
     }
     check_replica(&overview, group, node)?;
 
@@ -411,6 +404,7 @@ pub(crate) async fn rebuild(
         eprintln!("rebuilding the replica");
     }
 
+    let body = json!({ "group": group, "node": node, "source": source });
     // Do not retry the request, because a second attempt might delete the new replica.
     let client = session.client()?;
     let rebuilt: Value = client
@@ -441,10 +435,7 @@ pub(crate) async fn finish_restore(session: &Session) -> Result<(), Failure> {
          connected voter holds are lost, so start all other nodes first.",
     )?;
     let finished = post(session, "finish-restore", Value::Null).await?;
-    let mut text = "The node no longer waits for a majority of the other voters.".to_owned();
-    // Version 0.1.5 and earlier send no report.
-    if let Some(report) = finished["report"].as_str() {
-        text = format!("{text}\n{report}");
-    }
+    let report = finished["report"].as_str().unwrap_or_default();
+    let text = format!("The node no longer waits for a majority of the other voters.\n{report}");
     session.print(&finished, &text)
 }

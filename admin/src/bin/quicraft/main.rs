@@ -8,7 +8,6 @@ mod arguments;
 mod bug_report;
 mod changes;
 mod files;
-mod labels;
 mod names;
 mod operations;
 mod repair;

@@ -4,12 +4,13 @@
 //! description of each operation. This module therefore parses the descriptions to find the
 //! operation of its request.
 
+use quicraft_admin::overview::OperationState;
+use quicraft_manager::health::Labelled;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::labels::OperationState;
 use crate::session::{Failure, PAUSE, Session, printable, table};
 
 const ROUTE: &str = "/admin/operations";
@@ -24,7 +25,7 @@ struct Listed {
 struct Operation {
     id: u64,
     operation: String,
-    state: OperationState,
+    state: Labelled<OperationState>,
     detail: String,
     can_cancel: bool,
 }
@@ -43,10 +44,10 @@ impl Operation {
 
     fn describe(&self) -> String {
         let name = format!("operation {} ({})", self.id, self.operation);
-        match &self.state {
-            OperationState::Running => format!("{name} is in progress: {}", self.detail),
-            OperationState::Failed => format!("{name} has failed: {}", self.detail),
-            state => format!("{name} was {state}"),
+        match self.state.known() {
+            Some(OperationState::Running) => format!("{name} is in progress: {}", self.detail),
+            Some(OperationState::Failed) => format!("{name} has failed: {}", self.detail),
+            _ => format!("{name} was {}", self.state),
         }
     }
 
@@ -146,9 +147,9 @@ async fn follow(session: &Session, id: u64, deadline: Instant) -> Result<(), Fai
                 "operation {id} has ended, but its outcome is no longer known"
             )));
         };
-        match operation.state {
-            OperationState::Done => return Ok(()),
-            OperationState::Running if Instant::now() < deadline => sleep(PAUSE).await,
+        match operation.state.known() {
+            Some(OperationState::Done) => return Ok(()),
+            Some(OperationState::Running) if Instant::now() < deadline => sleep(PAUSE).await,
             _ => return Err(Failure::Problem(operation.describe())),
         }
     }

@@ -1,12 +1,12 @@
 //! The commands that only show the state of the cluster.
 
-use quicraft_admin::overview::{MemberSeen, NodeSeen, Overview};
+use quicraft_admin::overview::{Life, MemberSeen, NodeSeen, Overview, Role};
+use quicraft_manager::health::Labelled;
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use quicraft_transport::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::labels::MemberState;
 use crate::session::{Failure, PAUSE, Session, list, table};
 
 /// The number of groups that an event names.
@@ -18,7 +18,7 @@ pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) fn state_of(node: &NodeSeen) -> String {
-    let membership = node.standing.as_deref().unwrap_or("unknown");
+    let membership = node.standing.as_ref().map_or("unknown", Labelled::label);
     if node.silent.is_some() {
         format!("{membership}, unreachable")
     } else {
@@ -52,7 +52,7 @@ pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
         let lag = group.members.iter().filter_map(|member| member.lag).max();
         [
             group.name.to_string(),
-            group.health.clone(),
+            group.health.to_string(),
             list(group.leader),
             list(lag),
             // This column comes last, because the meta group's list can be very long.
@@ -67,12 +67,12 @@ pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
 
 fn describe_member(member: &MemberSeen) -> String {
     let node = member.node;
-    match MemberState::of(member) {
-        MemberState::Dead => format!("{node} (dead)"),
-        MemberState::Failed => format!("{node} (failed)"),
-        MemberState::Learner => format!("{node} (learner)"),
-        MemberState::Joining => format!("{node} (joining)"),
-        MemberState::Voter => node.to_string(),
+    match (member.life.known(), member.role.known()) {
+        (Some(Life::Dead), _) => format!("{node} (dead)"),
+        (Some(Life::Failed), _) => format!("{node} (failed)"),
+        (_, Some(Role::Learner)) => format!("{node} (learner)"),
+        (_, Some(Role::Joining)) => format!("{node} (joining)"),
+        _ => node.to_string(),
     }
 }
 
@@ -152,9 +152,7 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
              `quicraft upgrade activate` switches it to version {PROTOCOL_VERSION}."
         ),
         Some(version) => format!("The cluster has switched to protocol version {version}."),
-        None => "The cluster has not switched to protocol version 7. Once all nodes are upgraded, \
-                 `quicraft upgrade activate` does that."
-            .to_owned(),
+        None => "The cluster has not switched to a protocol version yet.".to_owned(),
     };
     let rows = nodes
         .iter()

@@ -4,8 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quicraft_admin::approximately;
-use quicraft_admin::diagnosis::{Diagnosis, Finding, Severity};
+use quicraft_admin::diagnosis::{DiagnosedOverview, Diagnosis, Finding, Severity};
 use quicraft_admin::overview::{CopySeen, GroupSeen, NodeSeen, OperationSeen, Overview};
+use serde_json::Value;
+use textwrap::{Options, WordSplitter};
 
 use crate::reports::{describe_rebalancing, state_of};
 use crate::session::{Failure, Session, list, table};
@@ -29,18 +31,17 @@ pub(crate) async fn run(
     is_verbose: bool,
     is_check: bool,
 ) -> Result<ExitCode, Failure> {
-    let mut overview = session.overview().await?;
-    let diagnosis = overview
-        .diagnosis
-        .clone()
-        .unwrap_or_else(|| Diagnosis::of(&overview));
-    let text = render(&overview, &diagnosis, is_verbose);
-    let severity = diagnosis.severity;
-    overview.diagnosis = Some(diagnosis);
-    session.print(&overview, &text)?;
+    let json: Value = session.get("/admin/overview").await?;
+    let response = DiagnosedOverview::from_json(&json).map_err(Failure::Malformed)?;
+    let DiagnosedOverview {
+        overview,
+        diagnosis,
+        ..
+    } = &response;
+    session.print(&response, &render(overview, diagnosis, is_verbose))?;
 
     if is_check {
-        return Ok(ExitCode::from(match severity {
+        return Ok(ExitCode::from(match diagnosis.severity {
             Severity::Ok => 0,
             Severity::Warning => 1,
             Severity::Critical => 2,
@@ -60,7 +61,9 @@ pub(crate) fn render(overview: &Overview, diagnosis: &Diagnosis, is_verbose: boo
         Severity::Critical => "CRITICAL",
     };
     let mut lines = paragraph(&format!("{severity}: {}", diagnosis.headline));
-    lines.extend(paragraph(&diagnosis.tolerance));
+    if !diagnosis.tolerance.is_empty() {
+        lines.extend(paragraph(&diagnosis.tolerance));
+    }
     let activities = activities(overview, is_verbose);
     let source = paragraph(&describe_source(overview));
 
@@ -284,16 +287,14 @@ fn paragraph(text: &str) -> Vec<String> {
 /// Breaks `text` into lines that fit the screen. The first line starts with `first`, and the others
 /// with `indent`.
 fn wrap(text: &str, first: &str, indent: &str) -> Vec<String> {
-    let mut lines = Vec::<String>::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < COLUMNS_MAX => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            Some(_) => lines.push(format!("{indent}{word}")),
-            None => lines.push(format!("{first}{word}")),
-        }
-    }
-    lines
+    // An application's error may have line breaks of its own.
+    let words: Vec<_> = text.split_whitespace().collect();
+    // A path or an option must stay in one piece, so that it can be copied.
+    let options = Options::new(COLUMNS_MAX)
+        .initial_indent(first)
+        .subsequent_indent(indent)
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(false);
+    let filled = textwrap::fill(&words.join(" "), options);
+    filled.lines().map(str::to_owned).collect()
 }

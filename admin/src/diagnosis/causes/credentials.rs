@@ -24,8 +24,7 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     causes
 }
 
-/// Returns the ID and the CRLs of each node that has reported them. Nodes of earlier versions do
-/// not.
+/// Returns the ID and the CRLs of each node that has reported them.
 fn crls_by_node(overview: &Overview) -> impl Iterator<Item = (u64, &[CrlInUse])> {
     overview.nodes.iter().filter_map(|node| {
         let crls = node.vitals.as_ref()?.crls.as_deref()?;

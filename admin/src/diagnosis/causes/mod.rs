@@ -14,10 +14,8 @@ use self::nodes::{
 };
 use self::outage::{Outage, is_empty_on_responding_nodes, revived};
 use super::effects::{Effect, Effects};
-use super::reported::{ReportedError, is_health_report};
 use super::{Advice, Step};
-use crate::labels::Health;
-use crate::overview::{GroupSeen, NodeSeen, Overview};
+use crate::overview::{GroupSeen, Health, NodeSeen, Overview};
 
 #[derive(Debug, Default)]
 pub(super) struct Cause {
@@ -56,7 +54,8 @@ impl Cause {
     }
 
     /// Returns whether this cause accounts for the trouble of `group`.
-    fn explains(&self, overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> bool {
+    fn explains(&self, overview: &Overview, group: &GroupSeen) -> bool {
+        let verdict = &group.verdict;
         let impairs_voter = verdict
             .impaired()
             .any(|voter| self.nodes.contains(&voter.node));
@@ -98,7 +97,6 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
     causes.extend(distant_nodes(overview));
     causes.extend(warnings::find(overview));
     causes.extend(warnings::awaiting_addition(overview));
-    causes.extend(earlier_concerns(overview));
     if causes.is_empty() {
         causes.extend(warnings::unready(overview));
     }
@@ -110,19 +108,18 @@ pub(super) fn find(overview: &Overview) -> Vec<Cause> {
 fn assign_groups(overview: &Overview, causes: &mut [Cause]) -> Vec<Cause> {
     let mut unexplained = BTreeMap::new();
     for group in &overview.groups {
-        let verdict = group.verdict();
-        let Some(effect) = effect_on(overview, group, &verdict) else {
+        let Some(effect) = effect_on(overview, group) else {
             continue;
         };
         let mut is_explained = false;
         for cause in causes.iter_mut() {
-            if effect != Effect::Unused && cause.explains(overview, group, &verdict) {
+            if effect != Effect::Unused && cause.explains(overview, group) {
                 cause.effects.add_group(effect, &group.name);
                 is_explained = true;
             }
         }
         if !is_explained {
-            let (text, remedy) = default_cause(overview, group, &verdict, effect);
+            let (text, remedy) = default_cause(overview, group, effect);
             let cause = unexplained
                 .entry(text)
                 .or_insert_with(|| Cause::new(text, remedy));
@@ -132,32 +129,14 @@ fn assign_groups(overview: &Overview, causes: &mut [Cause]) -> Vec<Cause> {
     unexplained.into_values().collect()
 }
 
-/// Returns the health reports among the concerns of an overview. Only an overview from an earlier
-/// version has concerns before it is diagnosed.
-fn earlier_concerns(overview: &Overview) -> impl Iterator<Item = Cause> {
-    overview
-        .concerns
-        .iter()
-        .filter(|concern| is_health_report(concern))
-        .map(|concern| {
-            let cause = Cause::new(
-                ReportedError(&concern.what).cause(),
-                "run `quicraft status --verbose` for the advice",
-            );
-            Cause {
-                details: vec![concern.what.clone()],
-                ..cause.affecting(Effect::Unwell, &[overview.node].into())
-            }
-        })
-}
-
 /// Returns whether a group would be served if all nodes responded.
 fn needs_silent_nodes(overview: &Overview, verdict: &GroupVerdict) -> bool {
     let is_silent = |id| !overview.responding_nodes().any(|node| node.node == id);
     revived(verdict, is_silent).is_served()
 }
 
-fn effect_on(overview: &Overview, group: &GroupSeen, verdict: &GroupVerdict) -> Option<Effect> {
+fn effect_on(overview: &Overview, group: &GroupSeen) -> Option<Effect> {
+    let verdict = &group.verdict;
     if group.is_unused {
         return Some(Effect::Unused);
     }
@@ -204,9 +183,9 @@ fn remedy_for_unused(overview: &Overview) -> &'static str {
 fn default_cause(
     overview: &Overview,
     group: &GroupSeen,
-    verdict: &GroupVerdict,
     effect: Effect,
 ) -> (&'static str, &'static str) {
+    let verdict = &group.verdict;
     let is_listed = |id: u64| overview.nodes.iter().any(|node| node.node == id);
     let has_removed_voter = verdict.voters.iter().any(|voter| !is_listed(voter.node));
     match effect {
@@ -214,7 +193,7 @@ fn default_cause(
             "the application no longer declares some shards",
             remedy_for_unused(overview),
         ),
-        _ if group.health() == Some(Health::NotBootstrapped) => (
+        _ if group.health == Health::NotBootstrapped => (
             "some groups have not been bootstrapped yet",
             "wait a moment; if this lasts, start their nodes, which `quicraft groups` lists",
         ),

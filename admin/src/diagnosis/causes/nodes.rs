@@ -44,7 +44,7 @@ impl<'a> Silence<'a> {
         }
         let silence = if let Some(fault) = &node.fault {
             Self::Fault(fault)
-        } else if node.membership_state() == Some(NodeStanding::Joining) {
+        } else if node.standing == Some(NodeStanding::Joining.into()) {
             Self::NeverJoined
         } else if node.is_restarting {
             Self::ShutDown
@@ -295,7 +295,7 @@ fn symptom_cause(
 
 /// Returns whether `group` refuses new data, because the nodes `ids` have a symptom of this `kind`.
 fn refuses_data(group: &GroupSeen, kind: Option<SymptomKind>, ids: &BTreeSet<u64>) -> bool {
-    let verdict = group.verdict();
+    let verdict = &group.verdict;
     let full_nodes = match kind {
         Some(SymptomKind::LowDiskSpace) => ids.clone(),
         // A node warns about low inodes long before it refuses data, so count only the voters that

@@ -11,8 +11,8 @@ use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
 use super::Cause;
 use crate::diagnosis::{Advice, Step};
-use crate::labels::{Health, RefusalKind, SymptomKind};
-use crate::overview::{GroupSeen, NodeSeen, Overview};
+use crate::labels::{RefusalKind, SymptomKind};
+use crate::overview::{GroupSeen, Health, NodeSeen, Overview};
 
 /// The nodes that do not take part in the cluster at the moment.
 #[derive(Clone)]
@@ -89,7 +89,7 @@ impl<'a> Outage<'a> {
     /// Returns the verdict on `group` as it would be if all silent nodes were down. The group's own
     /// verdict still counts a node that has just died, until its links have timed out.
     fn verdict_without_silent(&self, group: &GroupSeen) -> GroupVerdict {
-        let mut verdict = group.verdict().into_owned();
+        let mut verdict = group.verdict.clone();
         for voter in &mut verdict.voters {
             if !self.responding.contains(&voter.node) {
                 voter.state = VoterState::Down;
@@ -142,7 +142,7 @@ impl<'a> Outage<'a> {
     /// Returns the broken nodes that vote in a group that is down.
     fn needed_broken(&self) -> BTreeSet<u64> {
         self.unserved()
-            .flat_map(|group| group.verdict().voters.clone())
+            .flat_map(|group| &group.verdict.voters)
             .filter(|voter| voter.state == VoterState::Down && self.broken.contains(&voter.node))
             .map(|voter| voter.node)
             .collect()
@@ -327,7 +327,7 @@ fn awaits_replica(overview: &Overview, node: u64) -> bool {
 
 fn is_down_in(group: &GroupSeen, node: u64) -> bool {
     group
-        .verdict()
+        .verdict
         .impaired()
         .any(|voter| voter.node == node && voter.state == VoterState::Down)
 }
@@ -335,7 +335,7 @@ fn is_down_in(group: &GroupSeen, node: u64) -> bool {
 /// Returns whether every voter of `group` that responds has opened its replica and found it empty.
 /// Those nodes report that they are starting, but only a silent node can have the group's data.
 pub(super) fn is_empty_on_responding_nodes(overview: &Overview, group: &GroupSeen) -> bool {
-    if group.health() == Some(Health::NotBootstrapped) {
+    if group.health == Health::NotBootstrapped {
         return false;
     }
     let is_empty = |node: &NodeSeen| {
@@ -345,7 +345,7 @@ pub(super) fn is_empty_on_responding_nodes(overview: &Overview, group: &GroupSee
             .any(|member| member.node == node.node && !member.is_down());
         is_open && is_down_in(group, node.node) && node.has_symptom(SymptomKind::Starting)
     };
-    let verdict = group.verdict();
+    let verdict = &group.verdict;
     let mut voters = overview
         .responding_nodes()
         .filter(|node| verdict.voters.iter().any(|voter| voter.node == node.node))

@@ -123,10 +123,9 @@ pub(super) fn awaiting_addition(overview: &Overview) -> Option<Cause> {
 pub(super) fn unready(overview: &Overview) -> Option<Cause> {
     let ids: BTreeSet<_> = overview
         .responding_nodes()
-        .filter(|node| match &node.vitals {
-            Some(vitals) => vitals.is_ready == Some(false),
-            // An overview from an earlier version has neither vitals nor versions.
-            None => node.version.is_some(),
+        .filter(|node| {
+            let vitals = node.vitals.as_ref();
+            vitals.is_none_or(|vitals| vitals.is_ready == Some(false))
         })
         .map(|node| node.node)
         .collect();

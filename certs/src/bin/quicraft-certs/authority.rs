@@ -21,7 +21,7 @@ use crate::folder::{
 use crate::found::{Found, Located};
 use crate::lists::{Lists, NodeCrl};
 use crate::other_cas::OtherCas;
-use crate::pem::{certificates, crls, hex, list_text, untrusted};
+use crate::pem::{certificates, crls, list_text, untrusted};
 use crate::record::{Entry, Record};
 use crate::refusal::in_words;
 use crate::report::Report;
@@ -330,7 +330,7 @@ impl OpenAuthority {
     /// Fails if any CA of the cluster is known to have revoked the key with the hash `key_hash`.
     /// Such a key may be compromised.
     pub(crate) fn refuse_revoked_key(&self, key_hash: &[u8; 32]) -> Result<(), Failure> {
-        let key_hash = hex(key_hash);
+        let key_hash = hex::encode(key_hash);
         let revoked = if let Some(entry) = self.record().revocation_of(&key_hash) {
             format!("certificate {}", entry.serial)
         } else if let Some(Located { path, entry }) = self.other_cas.revocation_of(&key_hash) {
@@ -550,7 +550,7 @@ impl OpenAuthority {
     pub(crate) fn warn_of_others(&self, certificate: &NodeCertificate, report: &mut Report) {
         let node = certificate.identity().node();
         let now = self.authority.now().as_secs();
-        let key_hash = hex(&certificate.key_hash());
+        let key_hash = hex::encode(certificate.key_hash());
         for entry in self.record().of_node(node.get()) {
             if entry.is_valid(now) && entry.key_hash != key_hash {
                 report.warn(format!(
@@ -580,5 +580,5 @@ fn describe(certificate: &NodeCertificate, report: &mut Report) {
     report.field("serial", serial.to_string());
     report.field("not_before", date(certificate.not_before()));
     report.field("not_after", not_after);
-    report.field("key_hash", hex(&certificate.key_hash()));
+    report.field("key_hash", hex::encode(certificate.key_hash()));
 }

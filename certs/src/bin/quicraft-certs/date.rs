@@ -3,14 +3,9 @@
 use std::time::Duration;
 
 use quicraft_certs::UnixTime;
+use quicraft_identity::internal::approximately;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-/// The number of seconds in a minute.
-const MINUTE: u64 = 60;
-
-/// The number of seconds in an hour.
-const HOUR: u64 = 60 * MINUTE;
 
 /// The number of seconds in a day.
 pub(crate) const DAY: u64 = 24 * 60 * 60;
@@ -40,20 +35,11 @@ pub(crate) fn distance(from: u64, to: u64) -> String {
     if seconds == 0 {
         return "now".to_owned();
     }
-    let (number, unit) = if seconds < 2 * MINUTE {
-        (seconds, "second")
-    } else if seconds < 2 * HOUR {
-        (seconds / MINUTE, "minute")
-    } else if seconds < 2 * DAY {
-        (seconds / HOUR, "hour")
-    } else {
-        (seconds / DAY, "day")
-    };
-    let plural = if number == 1 { "" } else { "s" };
+    let length = approximately(Duration::from_secs(seconds));
     if to >= from {
-        format!("in {number} {unit}{plural}")
+        format!("in {length}")
     } else {
-        format!("{number} {unit}{plural} ago")
+        format!("{length} ago")
     }
 }
 
@@ -73,8 +59,8 @@ mod tests {
     fn relative_times_use_a_single_unit() {
         for (from, to, text) in [
             (10, 10, "now"),
-            (10, 11, "in 1 second"),
-            (0, 119, "in 119 seconds"),
+            (10, 11, "in 1 s"),
+            (0, 119, "in 119 s"),
             (0, 120, "in 2 minutes"),
             (7_200, 0, "2 hours ago"),
             (0, 172_799, "in 47 hours"),

@@ -112,8 +112,3 @@ pub(crate) fn key_hash(path: &Path) -> Option<[u8; 32]> {
     let pem = read_public(path).ok()?;
     private_key_hash(&pem, &path.display().to_string()).ok()
 }
-
-/// Formats bytes as lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}

@@ -17,7 +17,6 @@ use quicraft_certs::{
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::pem::hex;
 
 /// The version of the record format that this program writes. Records with a higher version are
 /// refused. Optional fields need no new version, so that older programs can still issue CRLs.
@@ -88,7 +87,7 @@ impl From<&PeerCertificate> for Entry {
             node: certificate.identity().node().get(),
             not_before: certificate.not_before(),
             not_after: certificate.not_after(),
-            key_hash: hex(&certificate.key_hash()),
+            key_hash: hex::encode(certificate.key_hash()),
             revoked: None,
         }
     }
@@ -117,7 +116,7 @@ impl Record {
         Self {
             version: VERSION,
             cluster: authority.cluster().to_string(),
-            authority: hex(&authority.key_hash()),
+            authority: hex::encode(authority.key_hash()),
             crl_number: 0,
             certificates: Vec::new(),
             revoked_nodes: BTreeMap::new(),
@@ -139,7 +138,7 @@ impl Record {
         }
         let lock = lock(path)?;
         let mut record = Self::read(path)?;
-        if record.authority != hex(&authority.key_hash()) {
+        if record.authority != hex::encode(authority.key_hash()) {
             let what = format!(
                 "is the record of another CA of cluster {}; pass the correct record with --record",
                 record.cluster

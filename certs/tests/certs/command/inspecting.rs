@@ -54,7 +54,7 @@ fn verify_reports_the_violated_rule() {
         &dir,
         "verify --cert late.crt --ca certs",
         "expired",
-        " seconds ago",
+        " s ago",
     );
     dir.write(
         "early.crt",

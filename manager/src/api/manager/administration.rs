@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use super::RaftManager;
 use crate::cluster::NodeActed;
-use crate::cluster::inspection::backup::{Coverage, write_backup};
+use crate::cluster::inspection::backup::write_backup;
 use crate::cluster::inspection::broadcast;
 use crate::cluster::operations::drain;
-use crate::data::backup::{BackupError, BackupProgress, BackupSummary};
+use crate::data::backup::{BackupError, BackupProgress, BackupSummary, Coverage};
 use crate::data::error::ClusterError;
 use crate::data::health::{DiskWatch, Health, LowDiskSpace, Vitals};
 use crate::node::leaders::{self, LeaderMove, Leaders, Rest};
@@ -232,8 +232,7 @@ impl RaftManager {
     }
 
     /// Asks `node`, which may be this node, for the reasons in its health report that need an
-    /// operator's attention. Returns `None` if the node does not respond by `deadline`, or runs
-    /// version 0.1.1 or older.
+    /// operator's attention. Returns `None` if the node does not respond by `deadline`.
     ///
     /// # Cancel safety
     ///
@@ -333,17 +332,8 @@ impl RaftManager {
         step_timeout: Duration,
         mut progress: impl FnMut(BackupProgress<'_>) + Send,
     ) -> Result<BackupSummary, BackupError> {
-        let runtime = self
-            .runtime()
-            .map_err(|error| BackupError::Cluster(Box::new(error)))?;
-        write_backup(
-            &runtime.cluster,
-            &mut output,
-            step_timeout,
-            Coverage::Complete,
-            &mut progress,
-        )
-        .await
+        self.write_backup(&mut output, step_timeout, Coverage::Complete, &mut progress)
+            .await
     }
 
     /// Writes a backup like [`backup`](Self::backup), but leaves out each group of which no member
@@ -364,17 +354,25 @@ impl RaftManager {
         step_timeout: Duration,
         mut progress: impl FnMut(BackupProgress<'_>) + Send,
     ) -> Result<BackupSummary, BackupError> {
-        let runtime = self
-            .runtime()
-            .map_err(|error| BackupError::Cluster(Box::new(error)))?;
-        write_backup(
-            &runtime.cluster,
-            &mut output,
-            step_timeout,
-            Coverage::Partial,
-            &mut progress,
-        )
-        .await
+        self.write_backup(&mut output, step_timeout, Coverage::Partial, &mut progress)
+            .await
+    }
+
+    /// Writes a [complete](Self::backup) or a [partial](Self::backup_partial) backup.
+    #[doc(hidden)]
+    pub fn write_backup<'a>(
+        &'a self,
+        output: &'a mut (dyn AsyncWrite + Send + Unpin),
+        step_timeout: Duration,
+        coverage: Coverage,
+        progress: &'a mut (dyn FnMut(BackupProgress<'_>) + Send),
+    ) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
+        Box::pin(async move {
+            let runtime = self
+                .runtime()
+                .map_err(|error| BackupError::Cluster(Box::new(error)))?;
+            write_backup(&runtime.cluster, output, step_timeout, coverage, progress).await
+        })
     }
 
     pub(super) fn leaders(&self) -> Leaders<'_> {

@@ -16,19 +16,11 @@ use tokio::time::Instant;
 use super::exports::{self, ExportError, Patience};
 use crate::cluster::Cluster;
 use crate::data::backup::{
-    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
-    LEADER_WAIT, Writer,
+    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, Coverage, GroupHead,
+    GroupSnapshot, LEADER_WAIT, Writer,
 };
 use crate::plan::rank::Rank;
 use crate::{ClusterError, GroupName, GroupRecord};
-
-/// The groups that a backup must contain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Coverage {
-    Complete,
-    /// A group that no member can provide is left out, unless it is the meta group.
-    Partial,
-}
 
 /// Writes a backup of the whole cluster to `output`.
 pub(crate) fn write_backup<'a>(

@@ -19,6 +19,16 @@ use tokio::io::AsyncReadExt as _;
 use super::limits::{PAYLOAD_BYTES_MAX, READ_BYTES};
 use crate::GroupName;
 
+/// The groups that a backup must contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Coverage {
+    /// All groups.
+    Complete,
+    /// A group that no member can provide is left out, unless it is the meta group.
+    Partial,
+}
+
 /// The way in which a backup was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -51,6 +51,8 @@ mod syncing_file;
 mod tests;
 mod writer;
 
+#[doc(hidden)]
+pub use contents::Coverage;
 pub use contents::{
     BackupGroup, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupSnapshot,
 };

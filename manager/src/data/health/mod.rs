@@ -41,6 +41,7 @@ pub use self::report::{Health, LowDiskSpace, Reason};
 pub use self::resource::Resource;
 pub(crate) use self::vitals::SymptomKind;
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
+pub use crate::data::label::{Label, Labelled};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

@@ -6,6 +6,8 @@ use quicraft_transport::limits::ADDRESSES_MAX;
 use quicraft_transport::{InvalidAddress, NodeId, PeerAddress};
 use serde::{Deserialize, Serialize};
 
+use crate::data::label::Label;
+
 /// The maximum size of the application's data about a node: 4 KiB.
 ///
 /// That is enough for an address and a few labels. The limit is small because a node's
@@ -26,14 +28,22 @@ pub enum NodeStanding {
     Removed,
 }
 
-impl fmt::Display for NodeStanding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+impl Label for NodeStanding {
+    const ALL: &'static [Self] = &[Self::Joining, Self::Member, Self::Leaving, Self::Removed];
+
+    fn label(self) -> &'static str {
+        match self {
             Self::Joining => "joining",
             Self::Member => "member",
             Self::Leaving => "leaving",
             Self::Removed => "removed",
-        })
+        }
+    }
+}
+
+impl fmt::Display for NodeStanding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.label())
     }
 }
 

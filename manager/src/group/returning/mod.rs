@@ -207,8 +207,7 @@ impl<C: RaftTypeConfig> Returned<C> {
     pub(crate) fn encode_floor(point: &ReadLogId<C>) -> Result<String, CodecError> {
         let mut bytes = BytesMut::new();
         RaftCodec::encode(point, &mut bytes)?;
-        let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(digits.concat())
+        Ok(hex::encode(bytes))
     }
 
     /// Sets the log position that this node must catch up to before it may start elections. The
@@ -267,11 +266,7 @@ fn floor_at<C: RaftTypeConfig>(point: &ReadLogId<C>) -> Floor<CommittedLeaderIdO
 
 /// Decodes the result of [`Returned::encode_floor`].
 fn decode_floor<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
-    let mut bytes = Vec::new();
-    for digits in text.as_bytes().chunks(2) {
-        let digits = std::str::from_utf8(digits).ok()?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-    }
+    let bytes = hex::decode(text).ok()?;
     RaftCodec::decode(&bytes).ok()
 }
 

@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+#[cfg(target_os = "linux")]
+use procfs::{Current as _, FromRead as _, LoadAverage, process::Schedstat};
 use tokio::time::Instant;
 
 /// The number of threads that may be starting concurrently if the reads wait rather than compute.
@@ -87,20 +89,27 @@ impl Starts {
     }
 }
 
-/// Returns the CPU time that this thread has used. Only Linux reports it in this way.
+/// Returns the CPU time that this thread has used.
+#[cfg(target_os = "linux")]
 pub(super) fn thread_cpu_time() -> Option<Duration> {
-    let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let nanoseconds = statistics.split(' ').next()?.parse().ok()?;
-    Some(Duration::from_nanos(nanoseconds))
+    let statistics = Schedstat::from_file("/proc/thread-self/schedstat").ok()?;
+    Some(Duration::from_nanos(statistics.sum_exec_runtime))
 }
 
-/// Returns the number of the machine's threads that are running or want to. Only Linux reports it in this
-/// way.
+/// Returns the number of the machine's threads that are running or want to.
+#[cfg(target_os = "linux")]
 pub(super) fn runnable_threads() -> Option<u32> {
-    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-    // The fourth field has the form `runnable/all`.
-    let (runnable, _all) = load.split(' ').nth(3)?.split_once('/')?;
-    runnable.parse().ok()
+    Some(LoadAverage::current().ok()?.cur)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) const fn thread_cpu_time() -> Option<Duration> {
+    None
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) const fn runnable_threads() -> Option<u32> {
+    None
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_admin::diagnosis::Severity;
-use quicraft_admin::overview::Overview;
+use quicraft_admin::diagnosis::{Diagnosis, Severity};
+use quicraft_admin::overview::{Overview, Role};
 use quicraft_manager::storage::SimulatedWork;
 use quicraft_manager::{ChangeOptions, GroupName, RaftManager};
 use rand::rngs::SmallRng;
@@ -135,11 +135,10 @@ impl Exam<'_> {
         };
         let both = async { tokio::join!(served, asked) };
         let (served, overview) = observing(self.injector, self.observer, both).await;
-        let Some((overview, diagnosis)) =
-            overview.and_then(|mut it| it.diagnosis.take().map(|diagnosis| (it, diagnosis)))
-        else {
+        let Some(overview) = overview else {
             return Ok((served, false));
         };
+        let diagnosis = Diagnosis::of(&overview);
         let shards = &self.injector.cluster.plan().groups;
         let mut seen = overview
             .groups
@@ -149,7 +148,7 @@ impl Exam<'_> {
             .groups
             .iter()
             .flat_map(|it| &it.members)
-            .filter(|it| it.role == "voter");
+            .filter(|it| it.role == Role::Voter);
         let is_critical = diagnosis.severity == Severity::Critical;
         let is_wrong = seen.any(|it| it.is_served() != served.contains(&it.name))
             || is_critical == overview.groups.iter().all(|it| it.is_served())

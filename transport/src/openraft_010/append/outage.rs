@@ -30,6 +30,7 @@ use futures_util::future::BoxFuture;
 use openraft::network::Backoff;
 use tokio::time::Instant;
 
+use crate::connection_state;
 use crate::link::Peer;
 use crate::raft_limits::{
     APPEND_BACKOFF_MAX, APPEND_BACKOFF_MIN, APPEND_ENTRIES_MAX, APPEND_HOLD_LIMIT,
@@ -127,15 +128,13 @@ impl Outage {
     /// exponentially.
     pub(crate) fn backoff(&self) -> Backoff {
         let outage = self.clone();
-        let mut next_delay = APPEND_BACKOFF_MIN;
+        let mut delays = connection_state::Backoff::new(APPEND_BACKOFF_MIN, APPEND_BACKOFF_MAX);
         Backoff::new(std::iter::from_fn(move || {
             if outage.is_reported() {
-                next_delay = APPEND_BACKOFF_MIN;
+                delays.reset();
                 return Some(Duration::ZERO);
             }
-            let delay = next_delay;
-            next_delay = (delay * 2).min(APPEND_BACKOFF_MAX);
-            Some(delay)
+            Some(delays.next_bound())
         }))
     }
 }

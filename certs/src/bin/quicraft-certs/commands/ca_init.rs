@@ -8,7 +8,6 @@ use quicraft_certs::{Audience, Authority, AuthorityOptions, ClusterName, StagedF
 use crate::date::{DAY, date, time};
 use crate::failure::Failure;
 use crate::folder::{CA_FILE, folder_of, overwrite, report_files};
-use crate::pem::hex;
 use crate::record::Record;
 use crate::report::Report;
 use crate::values::cluster_name;
@@ -73,7 +72,7 @@ impl Init {
         ));
         report.field("cluster", cluster.as_str());
         report.field("not_after", not_after);
-        report.field("key_hash", hex(&authority.key_hash()));
+        report.field("key_hash", hex::encode(authority.key_hash()));
         report.field("ca_key", self.ca_key.display().to_string());
         report.field("record", record.display().to_string());
         let written = [certificate.as_path(), &self.ca_key, &record];

@@ -10,7 +10,7 @@ use quicraft_certs::{
 use rustls_pki_types::pem::SectionKind;
 
 use crate::failure::Failure;
-use crate::pem::{Section, facts, hex, is_private_key, sections};
+use crate::pem::{Section, facts, is_private_key, sections};
 use crate::report::Report;
 
 /// Print the SHA-256 hash of a public key (SPKI), which a roster can pin
@@ -28,7 +28,7 @@ pub(crate) struct Fingerprint {
 impl Fingerprint {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         let first = sections(&self.file)?.swap_remove(0);
-        let hash = hex(&self.hash(first)?);
+        let hash = hex::encode(self.hash(first)?);
         let mut report = Report::done();
         report.line(hash.as_str());
         report.field("file", self.file.display().to_string());

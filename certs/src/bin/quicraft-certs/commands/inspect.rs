@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::date::{date, distance};
 use crate::failure::Failure;
-use crate::pem::{facts, hex, is_private_key, sections};
+use crate::pem::{facts, is_private_key, sections};
 use crate::report::Report;
 
 /// Print the certificates, signing requests and CRLs in a file. Use `verify` to check whether a
@@ -97,8 +97,8 @@ fn certificate(
         ),
         None => "no".to_owned(),
     };
-    let key_hash = hex(&facts.key_hash);
-    let fingerprint = hex(&facts.fingerprint);
+    let key_hash = hex::encode(facts.key_hash);
+    let fingerprint = hex::encode(facts.fingerprint);
     report.show("subject", &facts.subject);
     report.show("issuer", &facts.issuer);
     report.show("serial", &facts.serial);
@@ -164,7 +164,7 @@ fn request(der: &[u8], path: &Path, report: &mut Report) -> Result<Value, Failur
     let request = CertificateRequest::from_pem(text.as_bytes())
         .map_err(|error| Failure::new("bad_request", format!("{}: {error}", path.display())))?;
     let claimed = request.claimed().map(ToString::to_string);
-    let key_hash = hex(&request.key_hash());
+    let key_hash = hex::encode(request.key_hash());
     report.line("signing request with a valid self-signature");
     report.show("claims", claimed.as_deref().unwrap_or("no identity"));
     report.show("key hash", &key_hash);

@@ -7,7 +7,7 @@ use quicraft_certs::{Audience, NodeIdentity, NodeRequest, StagedFiles, read_priv
 
 use crate::failure::Failure;
 use crate::folder::{certificate_file, commit, key_file, overwrite};
-use crate::pem::{first_certificate, hex, key_hash};
+use crate::pem::{first_certificate, key_hash};
 use crate::report::Report;
 use crate::values::NodeArgs;
 
@@ -58,7 +58,7 @@ impl Csr {
         report.field("identity", identity.uri());
         report.field("cluster", cluster.as_str());
         report.field("node", id.get());
-        report.field("key_hash", hex(&request.key_hash()));
+        report.field("key_hash", hex::encode(request.key_hash()));
         commit(files, &mut report)?;
         report.line(format!(
             "send {} to the CA's machine and run there: quicraft-certs node sign --csr {name} \

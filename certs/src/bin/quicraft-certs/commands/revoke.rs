@@ -11,7 +11,7 @@ use crate::commands::crl::ListArgs;
 use crate::failure::Failure;
 use crate::folder::folder_of;
 use crate::found::{Found, Located};
-use crate::pem::{first_certificate, hex};
+use crate::pem::first_certificate;
 use crate::record::Entry;
 use crate::report::Report;
 use crate::revocations::{Revoked, Subject};
@@ -104,7 +104,9 @@ fn revoke_file(
     open.import_certificates(found);
     open.import_from_folders(&[folder_of(path)], report);
 
-    let revoked = open.revocations.revoke(&Subject::Key(hex(&facts.key_hash)));
+    let revoked = open
+        .revocations
+        .revoke(&Subject::Key(hex::encode(facts.key_hash)));
     if revoked.certificates.is_empty() {
         // Report an error if the reason is that another CA issued the certificate.
         let no_other_fix = "";
