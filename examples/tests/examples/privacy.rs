@@ -314,9 +314,15 @@ async fn no_route_metric_event_or_report_quotes_the_applications_data() {
     let reasons = ["cannot_open", "low_disk_space", "peers_low_on_space"];
     search_with(&cluster, &reasons).await;
 
-    let _stalled = cluster.node(1).disk().begin("write");
+    let stalled = cluster.node(1).disk().begin("write");
     for node in [2, 3] {
         cluster.kill(node).await.unwrap();
     }
     search_with(&cluster, &["disk_stalled", "no_quorum"]).await;
+    drop(stalled);
+
+    // Without its peers, the node cannot finish starting, and reports the problem of each shard.
+    cluster.kill(1).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    search_with(&cluster, &["starting"]).await;
 }

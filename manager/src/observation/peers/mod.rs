@@ -17,7 +17,7 @@ use quicraft_transport::{NodeId, TransportHandle};
 use tokio::time::Instant;
 
 use self::history::{History, Place};
-pub(crate) use self::report::{Condition, DOUBTS_SINCE, Disk, Trouble};
+pub(crate) use self::report::{Condition, Disk, Trouble};
 pub(crate) use self::table::{Fitness, Link, Row, Table};
 pub use self::verdict::{GroupVerdict, Voter, VoterState};
 use crate::RaftManagerConfig;
@@ -25,7 +25,6 @@ use crate::data::meta::{Meta, MetaState, NodeStanding};
 use crate::lock::lock;
 use crate::observation::compare::Findings;
 use crate::observation::timing::Probes;
-use crate::requests::control::is_outdated;
 use crate::requests::forward::reaches;
 
 /// The observations from which tables are built.
@@ -151,9 +150,9 @@ impl Peers {
         links
     }
 
-    /// Returns whether `peer` is another node, is connected, and has a version that reports its links.
+    /// Returns whether `peer` is another node and is connected, so that it reports its links.
     pub(crate) fn reports_links(&self, peer: u64) -> bool {
-        peer != self.me() && reaches(&self.transport, peer) && !is_outdated(&self.transport, peer)
+        peer != self.me() && reaches(&self.transport, peer)
     }
 
     /// Returns whether this node's latest attempt to open the group `id` has failed.
@@ -314,7 +313,7 @@ impl Peers {
         } else if self
             .probes
             .upgrade()
-            .is_some_and(|probes| probes.is_slow(node))
+            .is_some_and(|probes| probes.is_slow(node) || probes.has_slow_line(node))
         {
             Link::Slow
         } else {

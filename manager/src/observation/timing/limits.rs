@@ -57,6 +57,30 @@ pub(super) const LATENESS_SLOW: u32 = 4 * LATE_WEIGHT;
 /// 30 s.
 pub(super) const LATENESS_MAX: u32 = 200;
 
+/// How many of the last eight responses of a peer must have queued. A sender empties the queue now and
+/// then.
+pub(super) const QUEUED_RESPONSES_MIN: u32 = 5;
+
+/// The number of tasks that handle a response in turn. Each may wait for the CPU as long as a timer does.
+pub(super) const TASKS_PER_RESPONSE: u32 = 4;
+
+/// The round trip of a reference exchange counts as longer by its age divided by this number, so that the
+/// exchange is replaced before the drift between two clocks matters.
+pub(super) const REFERENCE_AGEING: u32 = 1_000;
+
+/// How long the data from all peers must queue before a line counts as full. The line stays full for the
+/// same time afterwards.
+pub(super) const LINE_FULL_AFTER: Duration = Duration::from_secs(3);
+
+/// How long a node receives no leaders after its line has been full for the first time.
+pub(super) const LINE_RECOVERY_MIN: Duration = Duration::from_secs(5 * 60);
+
+/// The factor by which that time grows if the line fills again within [`LINE_RECOVERY_MAX`] of its end.
+pub(super) const LINE_RECOVERY_FACTOR: u32 = 4;
+
+/// The longest time for which a node receives no leaders after its line has been full.
+pub(super) const LINE_RECOVERY_MAX: Duration = Duration::from_secs(80 * 60);
+
 /// The maximum number of roles in one response to a probe. An encoded role has at most 20 bytes, so
 /// the response fits in a frame of the Control lane.
 pub(super) const ROLES_PER_RESPONSE_MAX: usize = 2_048;

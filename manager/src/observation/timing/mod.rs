@@ -10,7 +10,8 @@
 //!   the responding node's role has changed (`roles`).
 //! - A follower keeps its leader for as long as the leader's node responds and lists itself as the
 //!   leader. Otherwise the follower starts an election (`follower`). It also does so if the
-//!   leader's node is much slower than usual while most nodes are not (`lateness`).
+//!   leader's node is much slower than usual while most nodes are not (`lateness`), or reports
+//!   that it cannot receive its data quickly enough (`line`).
 //! - A leader sends heartbeats only until all its followers are up to date (`leader`). The group
 //!   then sleeps: it has no timers and sends no messages.
 //!
@@ -26,6 +27,7 @@ mod follower;
 mod lateness;
 mod leader;
 mod limits;
+mod line;
 mod probe;
 mod roles;
 mod signals;

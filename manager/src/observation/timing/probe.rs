@@ -9,16 +9,18 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{
-    CallError, GroupId, NodeId, Peer, Refusal, RefusalCode, TransportHandle, chance,
+    CallError, GroupId, Lane, LinkStatus, NodeId, Peer, Refusal, RefusalCode, TransportHandle,
+    chance,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::detector::Detector;
 use super::lateness::{Lateness, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
+use super::line::{Exchange, Inbound, Line, LineReport, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
 use crate::data::config::PROBES;
@@ -29,14 +31,15 @@ use crate::requests::forward::encoded;
 /// probe even if it runs a group with the ID [`PROBES`].
 const PROBE: u16 = 0x200;
 
-/// The first protocol version with probes.
-const FIRST_VERSION: u16 = 5;
+/// The first protocol version in which the response to a probe ends with a [`LineReport`].
+const LINES_SINCE: u16 = 10;
 
 /// The state of adaptive timing that all groups of a node share.
 pub(crate) struct Probes {
     transport: TransportHandle,
     timeout_min: Duration,
     roles: Mutex<OwnRoles>,
+    line: Mutex<OwnLine>,
     groups: Mutex<BTreeMap<u64, Arc<Signals>>>,
     peers: Mutex<BTreeMap<u64, Weak<PeerProbe>>>,
     /// The earliest time at which another idle group may start an election.
@@ -58,6 +61,9 @@ impl PeerProbe {
 struct Probed {
     detector: Detector,
     lateness: Lateness,
+    inbound: Inbound,
+    /// The state of the peer's line, as the peer has last reported it.
+    line: Line,
     /// The result of [`Probes::is_slow`], as of the last update.
     is_slow: bool,
     /// `None` if the peer uses fixed timing, or has not responded yet.
@@ -76,6 +82,7 @@ impl Probes {
             transport,
             timeout_min,
             roles: Mutex::new(OwnRoles::new(chance::random())),
+            line: Mutex::default(),
             groups: Mutex::default(),
             peers: Mutex::default(),
             next_election: Mutex::new(Instant::now()),
@@ -159,6 +166,55 @@ impl Probes {
         self.peer(node).is_some_and(|probe| probe.state().is_slow)
     }
 
+    /// Returns whether the line of `node`, which may be this node, is full or recovering while most lines
+    /// are clear.
+    pub(crate) fn has_slow_line(&self, node: u64) -> bool {
+        let line = if node == self.transport.node_id().get() {
+            self.own_line()
+        } else {
+            self.peer(node)
+                .map_or(Line::Clear, |probe| probe.state().line)
+        };
+        line != Line::Clear && are_most_clear(&self.lines())
+    }
+
+    fn own_line(&self) -> Line {
+        lock(&self.line).state(Instant::now())
+    }
+
+    /// Returns the lines of this node and its peers. The report of a failed peer is out of date, so its
+    /// line counts as clear.
+    fn lines(&self) -> Vec<Line> {
+        let mut lines = vec![self.own_line()];
+        for probe in lock(&self.peers).values().filter_map(Weak::upgrade) {
+            let probed = probe.state();
+            let is_alive = probed.detector.is_alive();
+            lines.push(if is_alive { probed.line } else { Line::Clear });
+        }
+        lines
+    }
+
+    /// Records an exchange with a peer, and updates the state of this node's line. `exchange` is `None` if
+    /// the peer does not report its clock.
+    fn record_exchange(&self, probe: &PeerProbe, exchange: Option<Exchange>) {
+        match exchange {
+            Some(exchange) => probe.state().inbound.record(exchange),
+            None => probe.state().inbound = Inbound::default(),
+        }
+        let mut queued = Vec::new();
+        // One link without a queue settles the question, and spares the visit to every peer.
+        let is_queued = probe.state().inbound.is_queued();
+        if is_queued {
+            for probe in lock(&self.peers).values().filter_map(Weak::upgrade) {
+                let probed = probe.state();
+                if probed.detector.is_alive() {
+                    queued.push(probed.inbound.is_queued());
+                }
+            }
+        }
+        lock(&self.line).record(&queued, Instant::now());
+    }
+
     fn is_majority_punctual(&self) -> bool {
         // This node counts as punctual.
         let mut all = 1;
@@ -214,10 +270,12 @@ impl Probes {
         lock(&self.peers).get(&node)?.upgrade()
     }
 
-    const fn unprobed(&self) -> Probed {
+    fn unprobed(&self) -> Probed {
         Probed {
             detector: Detector::new(self.timeout_min),
             lateness: Lateness::new(),
+            inbound: Inbound::default(),
+            line: Line::Clear,
             is_slow: false,
             roles: None,
         }
@@ -227,7 +285,7 @@ impl Probes {
     async fn probe(self: Arc<Self>, peer: Peer, probe: Weak<PeerProbe>) -> Option<()> {
         let mut ticks = interval(self.unprobed().detector.interval());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        ticks.tick().await;
+        let mut timer_delay = ticks.tick().await.elapsed();
         let tick = |probed: &mut Probed| {
             probed.detector.tick(peer.rtt());
             Affected::Only(Vec::new())
@@ -241,22 +299,37 @@ impl Probes {
                 tokio::select! {
                     biased;
                     response = &mut asking => break response,
-                    _ = ticks.tick() => self.update(&peer, &probe, tick)?,
+                    due = ticks.tick() => {
+                        timer_delay = timer_delay.max(due.elapsed());
+                        self.update(&peer, &probe, tick)?;
+                    }
                 }
             };
-            if let Ok(changes) = response {
-                let round_trip = sent.elapsed();
-                let after = Traffic::of(&peer.status());
+            if let Ok(Response { changes, report }) = response {
+                let received = Instant::now();
+                let round_trip = received - sent;
+                let status = peer.status();
+                let after = Traffic::of(&status);
                 let load = after.load_since(before, previous);
                 self.update(&peer, &probe, |probed| {
                     probed
                         .lateness
                         .responded(round_trip, load, after, self.timeout_min);
+                    probed.line = report.map_or(Line::Clear, |report| report.line);
                     probed.responded(round_trip, changes)
                 })?;
+                let exchange = report.map(|report| Exchange {
+                    link: status.link_id,
+                    sent,
+                    peer_clock: Duration::from_micros(report.clock_micros),
+                    received,
+                    timer_delay,
+                    snapshot_bytes: snapshot_bytes(&status),
+                });
+                self.record_exchange(&*probe.upgrade()?, exchange);
             }
             previous = before;
-            ticks.tick().await;
+            timer_delay = ticks.tick().await.elapsed();
             self.update(&peer, &probe, tick)?;
         }
         None
@@ -272,7 +345,12 @@ impl Probes {
     ) -> Option<()> {
         let probe = probe.upgrade()?;
         // `is_majority_punctual` locks every probe, so call it before locking this probe.
-        let is_late = probe.state().lateness.is_slow();
+        let line = probe.state().line;
+        let is_late = match line {
+            // A full line makes probes late too, but that is no reason to move if most lines are as slow.
+            Line::Full => are_most_clear(&self.lines()),
+            Line::Clear | Line::Recovering => probe.state().lateness.is_slow(),
+        };
         let slow = is_late && self.is_majority_punctual();
 
         let mut probed = probe.state();
@@ -288,7 +366,7 @@ impl Probes {
             affected = Affected::All;
             tracing::debug!(
                 target: "quicraft::timing",
-                node = %self.transport.node_id(), peer = %peer.id(), alive, slow, ?timeout,
+                node = %self.transport.node_id(), peer = %peer.id(), alive, slow, ?line, ?timeout,
                 "the condition of a peer has changed"
             );
         }
@@ -352,35 +430,60 @@ impl Probed {
 /// The peer did not respond to a probe.
 struct NoResponse;
 
-/// Sends one probe. Returns `None` if the peer is alive but uses fixed timing.
-async fn ask(peer: &Peer, cursor: Cursor) -> Result<Option<Changes>, NoResponse> {
-    if peer.is_linked()
-        && peer
-            .version()
-            .is_some_and(|version| version < FIRST_VERSION)
-    {
-        return Ok(None);
+/// The response to a probe. It is empty if the peer is alive but uses fixed timing.
+#[derive(Default)]
+struct Response {
+    changes: Option<Changes>,
+    report: Option<LineReport>,
+}
+
+impl Response {
+    /// Decodes a response that has arrived on a link with the protocol version `version`.
+    fn decode(bytes: &[u8], version: u16) -> Result<Self, CodecError> {
+        if version < LINES_SINCE {
+            return Ok(Self {
+                changes: Some(RaftCodec::decode(bytes)?),
+                report: None,
+            });
+        }
+        let (changes, report) = RaftCodec::decode(bytes)?;
+        Ok(Self {
+            changes: Some(changes),
+            report: Some(report),
+        })
     }
+}
+
+/// Returns the bytes that a link has received on its Snapshot lane.
+fn snapshot_bytes(status: &LinkStatus) -> u64 {
+    let snapshots = status.lanes.iter().find(|lane| lane.lane == Lane::Snapshot);
+    snapshots.map_or(0, |lane| lane.received_bytes)
+}
+
+/// Sends one probe.
+async fn ask(peer: &Peer, cursor: Cursor) -> Result<Response, NoResponse> {
     let request = Request::new(PROBES, PROBE, encoded(&cursor).map_err(|_| NoResponse)?);
     let deadline = Instant::now() + PROBE_TIMEOUT;
     match peer.call(CallLane::Control, request, deadline).await {
-        Ok(response) => RaftCodec::decode(&response)
-            .map_err(|_| NoResponse)
-            .map(Some),
+        Ok(response) => {
+            let version = peer.version().ok_or(NoResponse)?;
+            Response::decode(&response, version).map_err(|_| NoResponse)
+        }
         Err(CallError::Refused { refusal, .. })
             if matches!(
                 refusal.code,
                 RefusalCode::UnknownGroup | RefusalCode::UnknownMethod
             ) =>
         {
-            Ok(None)
+            Ok(Response::default())
         }
         Err(_) => Err(NoResponse),
     }
 }
 
 impl Probes {
-    fn respond(&self, method: u16, body: &[u8]) -> Result<Bytes, Refusal> {
+    fn respond(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
+        let method = context.method;
         if method != PROBE {
             let text = format!("method {method} is not a probe");
             return Err(Refusal::new(RefusalCode::UnknownMethod, text));
@@ -388,7 +491,17 @@ impl Probes {
         let known = RaftCodec::decode(body)
             .map_err(|error| Refusal::new(RefusalCode::Undecodable, error.in_full()))?;
         let changes = lock(&self.roles).since(known);
-        encoded(&changes).map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+        let response = if context.version < LINES_SINCE {
+            encoded(&changes)
+        } else {
+            let clock = self.started.elapsed();
+            let report = LineReport {
+                clock_micros: u64::try_from(clock.as_micros()).unwrap_or(u64::MAX),
+                line: self.own_line(),
+            };
+            encoded(&(changes, report))
+        };
+        response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
     }
 }
 
@@ -398,6 +511,6 @@ impl Service for Probes {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        ready(self.respond(context.method, &body)).boxed()
+        ready(self.respond(&context, &body)).boxed()
     }
 }
