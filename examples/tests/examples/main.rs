@@ -12,6 +12,8 @@ mod browser;
 #[cfg(unix)]
 mod by_hand;
 mod drills;
+#[cfg(unix)]
+mod fixtures;
 mod guide;
 mod kv_cluster;
 #[cfg(target_os = "linux")]

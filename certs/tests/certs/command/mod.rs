@@ -2,6 +2,7 @@
 
 mod doctor;
 mod ending;
+mod fixtures;
 mod init;
 mod inspecting;
 mod issuing;
