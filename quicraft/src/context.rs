@@ -1,5 +1,6 @@
 //! The facts about a command that are the same on every replica.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -38,6 +39,18 @@ pub struct Context {
     pub(crate) time: u64,
     /// Microseconds since 1970, or 0 if the shard has never been restored.
     pub(crate) restored_at: u64,
+    /// A random number that only the nodes know, or `None` in a format before 4.
+    pub(crate) secret: Option<Secret>,
+}
+
+/// A key for [`Context::seed`], which must not appear in logs.
+#[derive(Clone, Copy)]
+pub(crate) struct Secret(pub(crate) u64);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 /// A placeholder for a field that [`observe`](crate::StateMachine::observe) fills in.
@@ -49,6 +62,7 @@ impl Default for Context {
             release: 0,
             time: 0,
             restored_at: 0,
+            secret: None,
         }
     }
 }
@@ -83,13 +97,16 @@ impl Context {
         time_of(self.time)
     }
 
-    /// Returns a number that looks random, and differs for each command and each timer. It can be
-    /// predicted, so do not use it for secrets.
+    /// Returns a random number that differs for each command and each timer. Clients cannot predict
+    /// it, but it follows from the shard's log and snapshots, and has too few bits for a key.
     pub fn seed(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.index.to_le_bytes());
         hasher.update(&self.time.to_le_bytes());
         hasher.update(self.shard.to_string().as_bytes());
+        if let Some(Secret(secret)) = self.secret {
+            hasher.update(&secret.to_le_bytes());
+        }
         let mut seed = [0; 8];
         hasher.finalize_xof().fill(&mut seed);
         u64::from_le_bytes(seed)

@@ -312,7 +312,7 @@ pub(crate) async fn take_final_snapshots(replicas: Vec<Arc<Replica>>) {
         .await;
 }
 
-/// Returns whether the state has applied a command after the index `covered`, and has not failed.
+/// Returns whether the application's state has changed after the index `covered`, and has not failed.
 async fn has_changed_since(machine: &ShardMachine, covered: u64) -> bool {
     let has_changed = machine.read(|state| state.has_changed_since(Some(covered)));
     has_changed.await.unwrap_or(false)

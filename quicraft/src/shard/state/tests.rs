@@ -422,6 +422,34 @@ impl<'a> Checked<'a> {
     }
 }
 
+#[test]
+fn seed_depends_on_the_leaders_secret_except_in_a_replay_of_format_3() {
+    let seed = |format, clock_id| {
+        let mut state = empty(0);
+        let marker = paced(&Command::marker(0, format), 10, None);
+        let mut parts = marker.parts().unwrap();
+        parts.format = format;
+        if let Time::Paced(reading) = &mut parts.stamp.time {
+            reading.clock_id = clock_id;
+        }
+        state.apply(1, Command::new(parts)).unwrap();
+        state.context.seed()
+    };
+    assert_eq!(seed(Format::Paced, 1), seed(Format::Paced, 2));
+    assert_eq!(seed(Format::Checked, 1), seed(Format::Checked, 1));
+    assert_ne!(seed(Format::Checked, 1), seed(Format::Checked, 2));
+}
+
+#[test]
+fn marker_needs_a_snapshot_only_if_it_fires_a_timer() {
+    let mut state = with_alarms(&vec![100]);
+    assert!(state.has_changed_since(None));
+    tick(&mut state, 50, 0);
+    assert!(!state.has_changed_since(Some(1)));
+    tick(&mut state, 100, 0);
+    assert!(state.has_changed_since(Some(1)));
+}
+
 fn reloaded(state: &ShardState) -> ShardState {
     let mut copy = empty(0);
     copy.restore(&mut &snapshot(state)[..]).unwrap();
