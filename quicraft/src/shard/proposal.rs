@@ -198,7 +198,7 @@ impl<S: StreamingStateMachine> Shard<S> {
             })
         };
 
-        match entry::encode_command(command, room) {
+        match entry::encode_request(command, room, S::may_ignore) {
             Ok(value) if value.len() <= room => Ok(Outgoing {
                 value,
                 author: self.client.scope.node.host().settings.release,

@@ -30,6 +30,13 @@ enum Request {
         #[serde(skip)]
         value: u8,
     },
+    /// Returns a value that serde reads but does not write.
+    Private,
+    /// Returns its value, which serde reads but does not write.
+    Unwritten {
+        #[serde(skip_serializing)]
+        value: Option<u8>,
+    },
     Panic,
 }
 
@@ -42,6 +49,10 @@ enum Output {
     Skipped {
         #[serde(skip)]
         value: u8,
+    },
+    Private {
+        #[serde(skip_serializing)]
+        value: Option<u8>,
     },
 }
 
@@ -88,6 +99,8 @@ impl Queryable for Archive {
             Request::Sleep(time) => thread::sleep(time),
             Request::Unencodable => return Output::Unencodable(7),
             Request::Skipped { value } => return Output::Skipped { value },
+            Request::Private => return Output::Private { value: Some(7) },
+            Request::Unwritten { value } => return Output::Private { value },
             Request::Panic => panic!("on purpose"),
         }
         Output::Done
@@ -241,5 +254,21 @@ async fn local_query_is_never_encoded_and_passes_on_its_panic() {
     let panic = joined.unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref(), Some(&"on purpose"));
     shard.propose(()).await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_query_is_refused_rather_than_lose_a_field() {
+    let (cluster, [leader, outsider]) = leader_and_outsider().await;
+    let value = Some(7);
+    for (request, field) in [
+        (Request::Private, "Output.value"),
+        (Request::Unwritten { value }, "Request.value"),
+    ] {
+        let output = leader.query(request.clone()).await.unwrap();
+        assert_eq!(output, Output::Private { value });
+        let error = outsider.query(request).await.unwrap_err();
+        assert!(format!("{error:#}").contains(field), "{error:#}");
+    }
     cluster.shutdown().await.unwrap();
 }

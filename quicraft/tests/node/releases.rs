@@ -360,6 +360,50 @@ async fn snapshot_that_would_lose_a_field_is_refused_and_the_log_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn command_that_would_lose_a_field_is_rejected() {
+    #[derive(Serialize, Deserialize)]
+    struct User {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+        #[serde(skip_serializing)]
+        #[expect(dead_code, reason = "only serde reads it")]
+        password: Option<String>,
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Users<const MAY_IGNORE: bool>;
+
+    impl<const MAY_IGNORE: bool> StateMachine for Users<MAY_IGNORE> {
+        type Command = User;
+        type Response = ();
+
+        fn apply(&mut self, _: User) {}
+
+        fn may_ignore(field: &str) -> bool {
+            MAY_IGNORE && field == "password"
+        }
+    }
+
+    let declare = |node: NodeBuilder| {
+        node.shards::<Users<false>>("strict", 1)
+            .shards::<Users<true>>("lenient", 1)
+    };
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let node = cluster.node(1);
+    let user = || User {
+        name: None,
+        password: Some("secret".to_owned()),
+    };
+    let strict = node.shards::<Users<false>>("strict").unwrap().for_key("");
+    let error = strict.propose(user()).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "User.password");
+    let lenient = node.shards::<Users<true>>("lenient").unwrap().for_key("");
+    let lenient = lenient.with_timeout(PATIENCE);
+    lenient.propose(user()).await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn snapshot_with_data_in_an_unknown_field_is_loaded_only_on_request() {
     #[derive(Default, Serialize, Deserialize)]
     struct Empty<const MAY_IGNORE: bool> {}

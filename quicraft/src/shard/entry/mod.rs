@@ -18,7 +18,7 @@ use openraft::impls::TokioRuntime;
 use quicraft_manager::{CommandId, MetaCommand, MetaRefusal};
 use quicraft_transport::openraft_010::lean::Lean;
 use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, check_decoded, decode_value,
+    CodecError, ValueEncoder, ValueForm, check_decoded, check_written, decode_value,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -587,6 +587,17 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
 ) -> Result<Payload, CodecError> {
     let encoder = ValueForm::Named.encoder().keeping_names();
     encode(encoder, command, bytes_max)
+}
+
+/// Works like [`encode_command`], but also refuses to lose a field that `T` reads and never writes.
+pub(crate) fn encode_request<T: Serialize + DeserializeOwned>(
+    request: &T,
+    bytes_max: usize,
+    may_ignore: fn(&str) -> bool,
+) -> Result<Payload, CodecError> {
+    let bytes = encode_command(request, bytes_max)?;
+    check_written::<T>(&bytes, may_ignore)?;
+    Ok(bytes)
 }
 
 /// Encodes a response. The command has already been applied, so a response that has no encoding

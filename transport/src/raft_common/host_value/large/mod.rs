@@ -12,6 +12,7 @@ use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::unwritten::check_written;
 use super::digest::{digest, has_digest};
 use super::{ignored, named};
 use crate::large_buffer::LargeBuffer;

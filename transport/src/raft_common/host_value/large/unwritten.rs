@@ -5,10 +5,30 @@
 //! flattened field, nor those inside a tagged or untagged enum.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use super::super::encoding::Encoding;
 use super::skipped::skipped_in;
-use super::unread::Unread;
+use super::unread::{self, Unread};
 use crate::raft_common::codec::CodecError;
+
+/// Checks that `T` has written every field that it reads from the encoded value in `bytes`, except for
+/// the fields for whose names `may_ignore` returns `true`.
+///
+/// # Errors
+///
+/// Returns [`CodecError::UnwrittenField`] if a field was not written, and [`CodecError::Decode`] if
+/// `bytes` is not a valid encoding of `T`.
+pub fn check_written<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    may_ignore: fn(&str) -> bool,
+) -> Result<(), CodecError> {
+    let Some(value) = bytes.strip_prefix(&[Encoding::MessagePack.tag()]) else {
+        return Ok(());
+    };
+    let (value, unread) = unread::decode::<T>(value)?;
+    check(&value, unread, may_ignore)
+}
 
 /// Checks that each field which was `unread` when `value` was decoded has been left out only
 /// because of its value, or may be ignored.
