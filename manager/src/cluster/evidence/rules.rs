@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Evidence, Replica};
-use crate::data::meta::{GroupRecord, MetaState};
+use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::{GroupName, ShardFamily};
 
 /// The result of asking a node for its evidence.
@@ -107,6 +107,9 @@ pub(super) fn switch(
                     let cause = Cause::Failed(name.clone());
                     return Err(Obstacle { node, cause });
                 }
+                // A joining node has no old state to load, and its addition may need the switch.
+                Some(Replica::Starting) | None
+                    if state.standing(node) == Some(NodeStanding::Joining) => {}
                 Some(Replica::Starting) | None => {
                     if starting.is_none() && can_elect(group, responses) {
                         let cause = Cause::Starting(name.clone());
@@ -186,7 +189,7 @@ pub(super) fn deletion(
 mod tests {
     use super::Replica::{Failed, FailedBefore, Running, Starting, Unused};
     use super::*;
-    use crate::data::meta::ReleaseState;
+    use crate::data::meta::{NodeEntry, NodeRecord, ReleaseState};
 
     const GROUP: u64 = 7;
 
@@ -256,6 +259,20 @@ mod tests {
                 blocked(3, Cause::Failed(name()))
             );
         }
+    }
+
+    #[test]
+    fn switch_waits_for_a_joining_node_only_if_its_replica_has_failed() {
+        let mut state = state();
+        let entry = NodeEntry {
+            record: NodeRecord::new(3, ["n3:7000"]),
+            standing: NodeStanding::Joining,
+            seated: true,
+        };
+        state.nodes.insert(3, entry);
+        let decide = |third| switch(&state, &numbered([Running, Running, third].map(holding)), 2);
+        assert_eq!(decide(Starting), Ok(()));
+        assert_eq!(decide(Failed), blocked(3, Cause::Failed(name())));
     }
 
     #[test]
