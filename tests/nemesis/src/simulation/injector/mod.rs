@@ -377,6 +377,11 @@ impl Injector {
             self.cluster.clocks.skew(node, 0);
             self.cluster.wall.set(node, 0);
             self.cluster.end_duplicate(node);
+            // The power may have failed while the operator was waiting for another node.
+            let running = self.cluster.running(node);
+            if running.is_some_and(|running| !running.storage.power.is_on()) {
+                self.cluster.crash(node, Tail::Kept);
+            }
             self.cluster.manage(node);
             self.start(node);
             self.cluster.resume(node);
