@@ -77,7 +77,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
         let _token = self.unanswered.token();
-        let batch = vec![self.decode(&body, self.runs_later_release(from), deadline)?];
+        let batch = vec![self.decode(&body, self.runs_earlier_release(from), deadline)?];
         drop(body);
 
         let encoder = self.encoder();
@@ -100,7 +100,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
     ) -> Result<Bytes, Refusal> {
         let _token = self.unanswered.token();
         let now = Instant::now();
-        let is_from_later_release = self.runs_later_release(from);
+        let is_from_earlier_release = self.runs_earlier_release(from);
         let count = batch.commands.len();
         let mut deadlines = Vec::with_capacity(count);
         let mut valid = Vec::with_capacity(count);
@@ -108,7 +108,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         for (position, (time_left, body)) in batch.commands.into_iter().enumerate() {
             let deadline = deadline.min(now + time_left.min(WAIT_MAX));
             deadlines.push(deadline);
-            match self.decode(&body, is_from_later_release, deadline) {
+            match self.decode(&body, is_from_earlier_release, deadline) {
                 Ok(submission) => valid.push(submission),
                 Err(refusal) => refusals.push((position, refusal)),
             }
@@ -174,15 +174,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
             .map_err(unsendable_response)
     }
 
-    fn runs_later_release(&self, node: u64) -> bool {
+    fn runs_earlier_release(&self, node: u64) -> bool {
         let handle = &self.raft.origin.handle;
-        NodeId::new(node).is_ok_and(|node| handle.peer(node).runs_later_release())
+        NodeId::new(node).is_ok_and(|node| handle.peer(node).runs_earlier_release())
     }
 
     fn decode(
         &self,
         body: &Bytes,
-        is_from_later_release: bool,
+        is_from_earlier_release: bool,
         deadline: Instant,
     ) -> Result<Submission<C::D>, Refusal> {
         // The sender checked the size too, but against its own limits.
@@ -191,8 +191,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Forwarded<C, SM> {
         let bytes = body.len();
         let command: C::D =
             sharing(body, |body| decode_value(ValueForm::Named, body)).map_err(undecodable)?;
-        // This node would propose the command without the fields that its release lacks.
-        if is_from_later_release {
+        // This node would propose the command without the fields that its release lacks. Only a higher
+        // release number shows that they were removed on purpose.
+        if !is_from_earlier_release {
             let may_ignore = |_field: &str| false;
             check_decoded(body, &command, may_ignore, &mut BytesMut::new()).map_err(undecodable)?;
         }

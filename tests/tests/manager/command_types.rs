@@ -64,6 +64,15 @@ async fn field_that_is_not_serialized_reaches_no_state_machine() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn command_with_a_field_that_is_read_but_not_written_is_refused() {
+    let (nodes, groups) = TypedCluster::with_group(|_| {}).await;
+    let command = Command::Login { password: Some(7) };
+    let checked = nodes.cluster.node(1).transport.check_command(&command);
+    assert_says(checked.unwrap_err(), "password");
+    is_refused(&nodes, &groups, command, "password").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn command_that_no_encoding_preserves_is_refused() {
     let (nodes, groups) = TypedCluster::with_group(|_| {}).await;
     for command in [Command::Set(Cell::Large(1)), Command::Count(u128::MAX)] {
@@ -116,10 +125,18 @@ async fn new_field_that_waits_for_the_lowest_release_is_never_stripped() {
     assert_eq!(nodes.applied(1), nodes.applied(3));
 }
 
-/// Protocol rule R19: node 2 runs release 1, and the application sets the new field too early.
 #[tokio::test(start_paused = true)]
 async fn older_node_refuses_a_new_field_as_a_leader_and_as_a_follower() {
-    let releases = |spec: &mut ManagedSpec| spec.releases = [(1, 2), (2, 1), (3, 2)].into();
+    new_field_is_refused(|spec| spec.releases = [(1, 2), (2, 1), (3, 2)].into()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_node_refuses_a_new_field_without_release_numbers() {
+    new_field_is_refused(|_| {}).await;
+}
+
+/// Protocol rule R19: node 2 runs the old release, and the application sets the new field too early.
+async fn new_field_is_refused(releases: fn(&mut ManagedSpec)) {
     let nodes = TypedCluster::start(3, releases).await;
     let (first, old, _third) = join!(nodes.open(1), nodes.open_old(2), nodes.open(3));
     nodes.bootstrap(&first).await;

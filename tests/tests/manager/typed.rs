@@ -29,6 +29,10 @@ pub(crate) enum Command {
         #[serde(skip)]
         span: u64,
     },
+    Login {
+        #[serde(skip_serializing)]
+        password: Option<u64>,
+    },
 }
 
 /// Commands with an internal tag that contain the manager's own types.

@@ -216,11 +216,12 @@ impl Peer {
         }
     }
 
-    /// Returns whether the peer had a higher application release than this node on the current or
+    /// Returns whether the peer had a lower application release than this node on the current or
     /// last link. This method is public only so that Quicraft's other crates can use it.
     #[doc(hidden)]
-    pub fn runs_later_release(&self) -> bool {
-        lock(&self.state.history).release > Some(self.local.release)
+    pub fn runs_earlier_release(&self) -> bool {
+        let release = lock(&self.state.history).release;
+        release.is_some_and(|release| release < self.local.release)
     }
 
     /// Returns the peer's boot ID on the current or last link, or `None` if there has never been

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::CodecError;
-use super::host_value::{LeaderLog, size_up_to};
+use super::host_value::{LeaderLog, check_command_is_written, size_up_to};
 use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::{Peer, TransportHandle};
 
@@ -23,7 +23,8 @@ impl TransportHandle {
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::TooLong`] with the size and the limit, or another error of
+    /// Returns [`CodecError::TooLong`] with the size and the limit,
+    /// [`CodecError::UnwrittenField`] if a field has `skip_serializing`, or another error of
     /// [`ValueEncoder::encode`](crate::openraft_010::ValueEncoder::encode).
     ///
     /// [`replicated_entry_bytes_max`]: crate::TransportConfig::replicated_entry_bytes_max
@@ -35,8 +36,10 @@ impl TransportHandle {
         check_size(size_up_to(command, usize::MAX)?, limit)?;
         // The default log remembers no entries, so the index does not matter.
         let index = 0;
-        let size = LeaderLog::default().write(index, command, limit, &mut BytesMut::new())?;
-        check_size(size, limit)
+        let mut encoded = BytesMut::new();
+        let size = LeaderLog::default().write(index, command, limit, &mut encoded)?;
+        check_size(size, limit)?;
+        check_command_is_written(command, &encoded)
     }
 
     /// Returns the size of the largest command that this node and all other members accept.

@@ -28,8 +28,8 @@ pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     identity: Result<(), Refusal>,
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
-    /// Returns whether a node has a higher application release than this one.
-    runs_later_release: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// Returns whether a node has a lower application release than this one.
+    runs_earlier_release: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
 }
 
 impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
@@ -47,14 +47,14 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             let handle = handle.clone();
             move |event| handle.raise(event)
         });
-        let runs_later_release = Box::new({
+        let runs_earlier_release = Box::new({
             let handle = handle.clone();
-            move |node| handle.peer(node).runs_later_release()
+            move |node| handle.peer(node).runs_earlier_release()
         });
 
         Self {
             identity,
-            runs_later_release,
+            runs_earlier_release,
             ..Self::with_parts(ids, group, snapshots, raise, spawn_on(handle))
         }
     }
@@ -73,14 +73,14 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             identity: Ok(()),
             snapshots: SnapshotKeeper::new(group, snapshots, spawn),
             raise,
-            runs_later_release: Box::new(|_| false),
+            runs_earlier_release: Box::new(|_| false),
         }
     }
 
     /// Returns the decoder for the entries of an append stream.
     pub(crate) fn decoder(&self, context: &CallContext) -> EntryDecoder {
         EntryDecoder {
-            refuses_ignored_data: (self.runs_later_release)(context.from.node()),
+            refuses_ignored_data: !(self.runs_earlier_release)(context.from.node()),
         }
     }
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::openraft_010::{CodecError, ValueForm, written_form};
+use quicraft_transport::openraft_010::{CodecError, ValueForm, check_written, written_form};
 use quicraft_transport::{TransportConfig, TransportHandle};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -86,6 +86,11 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         let mut bytes = BUFFER.take();
         bytes.reserve(*BUFFER_BYTES.start());
         let decoded = encode(handle.config(), &command, &mut bytes)?;
+        if decoded.is_some() {
+            let may_ignore = |_field: &str| false;
+            check_written::<T>(&bytes, may_ignore)
+                .map_err(|error| MemberError::Unsendable(error.in_full()))?;
+        }
         let command = decoded.unwrap_or(command);
         let size = bytes.len();
 

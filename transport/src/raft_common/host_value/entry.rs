@@ -12,7 +12,7 @@ use super::digest::{digest, has_digest};
 use super::encoding::Encoding;
 use super::ignored::check_decoded;
 use super::probe::is_verbatim;
-use super::{Captured, ValueEncoder, ValueForm, decode_up_to, encode_tagged, lists};
+use super::{Captured, ValueEncoder, ValueForm, check_written, decode_up_to, encode_tagged, lists};
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
@@ -134,8 +134,9 @@ pub fn decode_entry_value<T: DeserializeOwned>(
 /// Decodes the entries that one leader sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryDecoder {
-    /// Whether the leader runs a later release, whose commands may have fields that this one lacks.
-    /// This node would store such a command without them, and might replicate it like that.
+    /// Whether to refuse a command with fields that this release lacks. This node would store it without
+    /// them, and might replicate it like that. Only a higher release number than the leader's shows
+    /// that they were removed on purpose.
     pub(crate) refuses_ignored_data: bool,
 }
 
@@ -155,18 +156,36 @@ impl EntryDecoder {
 
 /// Checks that `value` has all data of the entry or the command from which it was decoded.
 fn check_entry<T: Serialize>(bytes: &[u8], value: &T) -> Result<(), CodecError> {
-    let unpacked = unpack_lists(bytes)?;
-    let bytes = unpacked.as_deref().unwrap_or(bytes);
     let may_ignore = |_field: &str| false;
-    check_decoded(bytes, value, may_ignore, &mut BytesMut::new())
+    let mut kept = BytesMut::with_capacity(bytes.len());
+    let [LISTS, packed @ ..] = bytes else {
+        return check_decoded(bytes, value, may_ignore, &mut kept);
+    };
+    // Unpacking is slow, and only needed if the type has changed or has an unordered map.
+    if lists::encode(value, &mut kept).is_ok() && kept == packed {
+        return Ok(());
+    }
+    kept.clear();
+    let plain = encode_plainly(&lists::decode::<Captured>(packed)?)?;
+    check_decoded(&plain, value, may_ignore, &mut kept)
 }
 
-/// Converts a value with packed lists to plain MessagePack. Returns `None` for any other value.
-fn unpack_lists(bytes: &[u8]) -> Result<Option<BytesMut>, CodecError> {
-    let [LISTS, value @ ..] = bytes else {
-        return Ok(None);
-    };
+/// Checks that `command` writes every field that its type reads.
+pub(crate) fn check_command_is_written<T: Serialize + DeserializeOwned>(
+    command: &T,
+    encoded: &[u8],
+) -> Result<(), CodecError> {
+    let may_ignore = |_field: &str| false;
+    match encoded {
+        _ if is_verbatim(command) => Ok(()),
+        [LISTS, ..] => check_written::<T>(&encode_plainly(command)?, may_ignore),
+        _ => check_written::<T>(encoded, may_ignore),
+    }
+}
+
+/// Encodes a value as MessagePack without packed lists.
+fn encode_plainly<T: Serialize>(value: &T) -> Result<BytesMut, CodecError> {
     let mut plain = BytesMut::from(&[PLAIN][..]);
-    Encoding::MessagePack.encode(&lists::decode::<Captured>(value)?, &mut plain)?;
-    Ok(Some(plain))
+    Encoding::MessagePack.encode(value, &mut plain)?;
+    Ok(plain)
 }
