@@ -516,7 +516,7 @@ mod tests {
         }
     }
 
-    /// Protocol rules V5, V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// Protocol rules V5 to V9: a truncated `Hello` is rejected. The exception is a `Hello` that ends
     /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
