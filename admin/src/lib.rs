@@ -30,7 +30,6 @@ mod client;
 mod deadline;
 pub mod diagnosis;
 pub mod events;
-mod labels;
 pub mod links;
 #[cfg(feature = "logging")]
 pub mod logging;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::health::{CopyStage, Labelled, Symptom, Vitals};
+use quicraft_manager::health::{CopyStage, Labelled, Symptom, SymptomKind, Vitals};
 use quicraft_manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
@@ -15,7 +15,6 @@ use quicraft_manager::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::labels::{RefusedHandshake, SymptomKind};
 use crate::links::{self, LinkStatus, ReleaseStatus};
 use crate::millis;
 
@@ -153,9 +152,8 @@ pub struct NodeSeen {
     /// The node's readiness, problems, disk and credentials, if it responded.
     pub vitals: Option<Vitals>,
     /// If the node is unreachable because of a refused handshake, the close code or the problem with
-    /// the certificate. `THIS_NODE_IS_STALE` means that the node refuses the reporting node as an
-    /// outdated copy.
-    pub refusal: Option<String>,
+    /// the certificate.
+    pub refusal: Option<Labelled<RefusalKind>>,
     /// Whether the node is unreachable because it has shut down gracefully within the last five
     /// minutes.
     pub is_restarting: bool,
@@ -207,6 +205,21 @@ pub struct MemberSeen {
     pub lag: Option<u64>,
     /// The member's lag behind the leader, in milliseconds.
     pub lag_ms: Option<u64>,
+}
+
+labelled_enum! {
+    /// The reasons for a refused handshake that the diagnosis treats specially. Any other close code, and
+    /// any problem with a certificate, is [`Labelled::Unknown`].
+    RefusalKind {
+        /// The reporting node refuses the peer as an outdated copy.
+        PeerIsStale = "STALE_INCARNATION",
+        /// The peer refuses the reporting node as an outdated copy.
+        ThisNodeIsStale = "THIS_NODE_IS_STALE",
+        /// The reporting node has missed the restore of the peer.
+        MissedRestore = "MISSED_RESTORE",
+        /// The nodes belong to different clusters.
+        WrongCluster = "WRONG_CLUSTER",
+    }
 }
 
 labelled_enum! {
@@ -404,10 +417,6 @@ impl NodeSeen {
         self.silent.is_none()
     }
 
-    pub(crate) fn refused_handshake(&self) -> Option<RefusedHandshake<'_>> {
-        self.refusal.as_deref().map(RefusedHandshake::from_label)
-    }
-
     /// Returns the problems in the node's health report.
     pub(crate) fn symptoms(&self) -> &[Symptom] {
         match &self.vitals {
@@ -420,7 +429,7 @@ impl NodeSeen {
     pub(crate) fn symptom(&self, kind: SymptomKind) -> Option<&Symptom> {
         self.symptoms()
             .iter()
-            .find(|symptom| SymptomKind::from_label(&symptom.reason) == Some(kind))
+            .find(|symptom| symptom.reason == kind)
     }
 
     pub(crate) fn has_symptom(&self, kind: SymptomKind) -> bool {
@@ -500,7 +509,7 @@ impl NodeSeen {
             release,
             version: report.map(|report| report.host.version.clone()),
             vitals: view.vitals.clone(),
-            refusal: view.refusal.clone(),
+            refusal: view.refusal.as_deref().map(Labelled::parse),
             is_restarting: view.is_restarting,
             fault: view.fault.clone(),
             is_departing: is_departing(view.node, state),

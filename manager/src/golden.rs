@@ -412,19 +412,19 @@ fn rows_of_exports_and_probes() -> Vec<Row> {
 
 /// Protocol rule M19: the vitals of a node have a fixed encoding.
 fn row_of_vitals() -> Row {
-    use crate::data::health::{CredentialExpiry, CrlInUse, Symptom, Vitals};
+    use crate::data::health::{CredentialExpiry, CrlInUse, Labelled, Symptom, Vitals};
 
     let vitals = Vitals {
         is_ready: Some(false),
         symptoms: vec![Symptom {
-            reason: "a".to_owned(),
+            reason: Labelled::parse("a"),
             detail: "b".to_owned(),
             groups: vec![name("a/1")],
         }],
         data_bytes: Some(7),
         free_bytes: None,
         expiries: vec![CredentialExpiry {
-            part: "ca".to_owned(),
+            part: Labelled::parse("ca"),
             seconds_left: 9,
             is_near: true,
         }],

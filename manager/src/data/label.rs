@@ -31,6 +31,14 @@ pub enum Labelled<T> {
 }
 
 impl<T: Label> Labelled<T> {
+    /// Returns the value with the name `label`.
+    pub fn parse(label: &str) -> Self {
+        match T::ALL.iter().find(|value| value.label() == label) {
+            Some(&value) => Self::Known(value),
+            None => Self::Unknown(label.to_owned()),
+        }
+    }
+
     /// Returns the value, or `None` if this version does not know it.
     pub const fn known(&self) -> Option<T> {
         match self {
@@ -86,11 +94,7 @@ impl<T: Label> Serialize for Labelled<T> {
 
 impl<'de, T: Label> Deserialize<'de> for Labelled<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let label = String::deserialize(deserializer)?;
-        match T::ALL.iter().find(|value| value.label() == label) {
-            Some(&value) => Ok(Self::Known(value)),
-            None => Ok(Self::Unknown(label)),
-        }
+        Ok(Self::parse(&String::deserialize(deserializer)?))
     }
 }
 

@@ -307,12 +307,9 @@ const IMPLIED_REASONS: [(&str, &str); 6] = [
 
 #[test]
 fn every_health_reason_has_an_alert() {
-    let code = read("manager/src/data/health/report.rs").text;
-    let (_, labels) = code
-        .split_once("const LABELS")
-        .expect("missing the labels of the reasons");
-    let (labels, _) = labels.split_once("];").expect("missing end of array");
-    let reasons: BTreeSet<_> = labels.split('"').skip(1).step_by(2).collect();
+    use quicraft_manager::health::{Label as _, SymptomKind};
+
+    let reasons: BTreeSet<_> = SymptomKind::ALL.iter().map(|kind| kind.label()).collect();
 
     let rules = read("examples/monitoring/alerts.yml").text;
     let mut covered = BTreeSet::new();
@@ -324,7 +321,7 @@ fn every_health_reason_has_an_alert() {
         assert!(fields(&rules, "alert").contains(&alert), "{alert} is gone");
         covered.insert(reason);
     }
-    assert_eq!(covered, reasons, "alerts.yml and `Reason::LABELS`");
+    assert_eq!(covered, reasons, "alerts.yml and `SymptomKind`");
 }
 
 /// Each effect that the status can warn of, and the alerts for its causes, without their common prefix.

@@ -152,7 +152,11 @@ pub(crate) async fn releases(session: &Session) -> Result<(), Failure> {
              `quicraft upgrade activate` switches it to version {PROTOCOL_VERSION}."
         ),
         Some(version) => format!("The cluster has switched to protocol version {version}."),
-        None => "The cluster has not switched to a protocol version yet.".to_owned(),
+        None => {
+            "The cluster has not switched to a protocol version yet. Once all nodes are upgraded, \
+                 `quicraft upgrade activate` does that."
+                .to_owned()
+        }
     };
     let rows = nodes
         .iter()

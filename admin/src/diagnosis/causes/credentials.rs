@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quicraft_identity::CredentialPart;
-use quicraft_manager::health::{CredentialExpiry, CrlInUse};
+use quicraft_manager::health::{CredentialExpiry, CrlInUse, Labelled};
 
 use super::{Cause, nodes_by};
+use crate::approximately;
 use crate::diagnosis::effects::Effect;
 use crate::diagnosis::reported::ReportedError;
 use crate::diagnosis::words::{count, nodes, nodes_do};
 use crate::overview::{NodeSeen, Overview};
-use crate::{approximately, labels};
 
 /// Returns the causes that keep nodes from restarting or reconnecting, now or soon, and those
 /// that keep a revocation from taking effect.
@@ -120,7 +120,7 @@ fn near_expiries(node: &NodeSeen) -> impl Iterator<Item = &CredentialExpiry> {
 /// together in one cause.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ExpiringPart<'a> {
-    label: &'a str,
+    part: &'a Labelled<CredentialPart>,
     has_expired: bool,
 }
 
@@ -134,11 +134,11 @@ impl ExpiringPart<'_> {
         const REFRESH: &str =
             "run `quicraft-certs refresh`, and schedule it daily; see docs/runbook/renew.md";
 
-        let (name, remedy) = match labels::credential_part(self.label) {
+        let (name, remedy) = match self.part.known() {
             Some(CredentialPart::Authority) => ("CA", NEW_CA),
             Some(CredentialPart::Intermediate) => ("intermediate CA", NEW_CHAIN),
             Some(CredentialPart::Crl) => ("revocation list", REFRESH),
-            _ => (self.label, REFRESH),
+            _ => (self.part.label(), REFRESH),
         };
         let subject = format!("the {name} of {}", nodes(ids));
         if self.has_expired {
@@ -155,7 +155,7 @@ impl ExpiringPart<'_> {
 fn expiring(overview: &Overview) -> Vec<Cause> {
     let nodes_by_part = nodes_by(overview, |node| {
         near_expiries(node).map(|expiry| ExpiringPart {
-            label: &expiry.part,
+            part: &expiry.part,
             has_expired: expiry.seconds_left == 0,
         })
     });
@@ -167,7 +167,7 @@ fn expiring(overview: &Overview) -> Vec<Cause> {
             .iter()
             .filter(|node| ids.contains(&node.node))
             .flat_map(near_expiries)
-            .filter(|expiry| expiry.part == part.label)
+            .filter(|expiry| expiry.part == *part.part)
             .map(|expiry| expiry.seconds_left)
             .min()
             .unwrap_or(0);

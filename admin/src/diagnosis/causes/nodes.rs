@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::health::Symptom;
+use quicraft_manager::health::{Labelled, Symptom, SymptomKind};
 use quicraft_manager::{NodeStanding, handshake_advice};
 
 use super::outage::Outage;
@@ -12,8 +12,7 @@ use crate::diagnosis::Step;
 use crate::diagnosis::effects::Effect;
 use crate::diagnosis::reported::ReportedError;
 use crate::diagnosis::words::{join, nodes, nodes_do};
-use crate::labels::{RefusalKind, RefusedHandshake, SymptomKind};
-use crate::overview::{GroupSeen, NodeSeen, Overview};
+use crate::overview::{GroupSeen, NodeSeen, Overview, RefusalKind};
 
 /// The number of broken links that a cause names.
 const LINKS_NAMED_MAX: usize = 3;
@@ -25,7 +24,7 @@ enum Silence<'a> {
     /// The node has stopped by itself with this error.
     Fault(&'a str),
     /// A handshake has been refused.
-    Refused(RefusedHandshake<'a>),
+    Refused(&'a Labelled<RefusalKind>),
     ShutDown,
     NeverJoined,
 }
@@ -36,7 +35,7 @@ impl<'a> Silence<'a> {
         if node.is_responding() {
             return None;
         }
-        if let Some(refusal) = node.refused_handshake() {
+        if let Some(refusal) = &node.refusal {
             return Some(Self::Refused(refusal));
         }
         if node.is_hidden {
@@ -58,7 +57,7 @@ impl<'a> Silence<'a> {
     fn may_be_lost(self) -> bool {
         match self {
             Self::Unexplained | Self::Fault(_) => true,
-            Self::Refused(refusal) => refusal.kind == RefusalKind::PeerIsStale,
+            Self::Refused(refusal) => *refusal == RefusalKind::PeerIsStale,
             Self::ShutDown | Self::NeverJoined => false,
         }
     }
@@ -123,25 +122,25 @@ pub(super) fn silent_nodes(overview: &Overview) -> Vec<Cause> {
 }
 
 /// Returns the cause for the nodes `ids`, which refuse the reporting node or are refused by it.
-fn refused(overview: &Overview, ids: &BTreeSet<u64>, refusal: RefusedHandshake<'_>) -> Cause {
+fn refused(overview: &Overview, ids: &BTreeSet<u64>, refusal: &Labelled<RefusalKind>) -> Cause {
     let me = overview.node;
     let have = nodes_do(ids, "has", "have");
-    match refusal.kind {
-        RefusalKind::PeerIsStale => Cause::with_step(
+    match refusal.known() {
+        Some(RefusalKind::PeerIsStale) => Cause::with_step(
             format!("{have} come back with an empty or older data directory"),
             Step::Forget {
                 nodes: ids.clone(),
                 on: overview.responding_nodes().map(|node| node.node).collect(),
             },
         ),
-        RefusalKind::MissedRestore => Cause::with_step(
+        Some(RefusalKind::MissedRestore) => Cause::with_step(
             format!("node {me} has missed the restore of {}", nodes(ids)),
             Step::Forget {
                 nodes: ids.clone(),
                 on: [me].into(),
             },
         ),
-        RefusalKind::ThisNodeIsStale => {
+        Some(RefusalKind::ThisNodeIsStale) => {
             let is_restored = overview
                 .responding_nodes()
                 .any(|node| node.node == me && node.has_symptom(SymptomKind::Restored));
@@ -159,15 +158,15 @@ fn refused(overview: &Overview, ids: &BTreeSet<u64>, refusal: RefusedHandshake<'
         }
         // The advice does not choose a side, because either cluster may have the only copy of the
         // latest writes.
-        RefusalKind::WrongCluster => Cause::new(
-            failed_handshake(me, ids, refusal.label),
+        Some(RefusalKind::WrongCluster) => Cause::new(
+            failed_handshake(me, ids, refusal.label()),
             "they belong to different clusters, so check the addresses; if a node was restored \
              or recovered on its own, stop it and run `quicraft replace` in the other cluster; to \
              restore a whole cluster, follow docs/runbook/backup.md",
         ),
-        RefusalKind::Other => Cause::new(
-            failed_handshake(me, ids, refusal.label),
-            handshake_advice(refusal.label),
+        _ => Cause::new(
+            failed_handshake(me, ids, refusal.label()),
+            handshake_advice(refusal.label()),
         ),
     }
 }
@@ -206,10 +205,10 @@ struct Report<'a> {
 pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
     // Group by label rather than by kind, so that unknown symptoms from a later version stay
     // separate from each other.
-    let mut reports_by_label = BTreeMap::<&str, Vec<Report<'_>>>::new();
+    let mut reports_by_label = BTreeMap::<_, Vec<Report<'_>>>::new();
     for node in &overview.nodes {
         for symptom in node.symptoms() {
-            let kind = SymptomKind::from_label(&symptom.reason);
+            let kind = symptom.reason.known();
             if kind.is_some_and(|kind| is_explained_elsewhere(overview, node, kind)) {
                 continue;
             }
@@ -222,9 +221,7 @@ pub(super) fn symptoms(overview: &Overview, outage: &Outage<'_>) -> Vec<Cause> {
     }
     reports_by_label
         .into_iter()
-        .map(|(label, reports)| {
-            symptom_cause(overview, outage, SymptomKind::from_label(label), &reports)
-        })
+        .map(|(label, reports)| symptom_cause(overview, outage, label.known(), &reports))
         .collect()
 }
 

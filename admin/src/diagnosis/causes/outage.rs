@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft_manager::{GroupName, GroupVerdict, Voter, VoterState};
 
+use quicraft_manager::health::SymptomKind;
+
 use super::Cause;
 use crate::diagnosis::{Advice, Step};
-use crate::labels::{RefusalKind, SymptomKind};
+use crate::overview::RefusalKind;
 use crate::overview::{GroupSeen, Health, NodeSeen, Overview};
 
 /// The nodes that do not take part in the cluster at the moment.
@@ -167,9 +169,7 @@ impl<'a> Outage<'a> {
     fn expecting_outdated_except(&self, nodes: &BTreeSet<u64>) -> Self {
         let mut outage = self.clone();
         for node in &self.overview.nodes {
-            let is_outdated = node
-                .refused_handshake()
-                .is_some_and(|refusal| refusal.kind == RefusalKind::PeerIsStale);
+            let is_outdated = node.refusal == Some(RefusalKind::PeerIsStale.into());
             if !is_outdated || nodes.contains(&node.node) {
                 continue;
             }

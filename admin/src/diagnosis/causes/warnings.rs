@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use quicraft_manager::health::SymptomKind;
+
 use super::Cause;
 use crate::diagnosis::Step;
 use crate::diagnosis::effects::Effect;
 use crate::diagnosis::reported::ReportedError;
 use crate::diagnosis::words::{nodes, nodes_do};
-use crate::labels::SymptomKind;
 use crate::overview::Overview;
 
 /// A health reason that only warns.

@@ -270,7 +270,7 @@ async fn check_room(cluster: &Cluster, group: &GroupName, nodes: [u64; 2]) -> Re
             continue;
         };
         for symptom in vitals.symptoms {
-            if symptom.kind() == SymptomKind::NoRoomForCopy && symptom.groups.contains(group) {
+            if symptom.reason == SymptomKind::NoRoomForCopy && symptom.groups.contains(group) {
                 return Err(NoCopy::NoRoom {
                     node,
                     missing: symptom.detail,

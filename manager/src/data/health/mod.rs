@@ -25,6 +25,7 @@
 //! [`RaftManager::watch_disk`]: crate::RaftManager::watch_disk
 //! [`RaftManager::check_space`]: crate::RaftManager::check_space
 
+mod kind;
 pub mod limits;
 mod report;
 mod resource;
@@ -36,10 +37,10 @@ pub use quicraft_storage::{
     CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim, Usage,
 };
 
+pub use self::kind::SymptomKind;
 pub(crate) use self::report::{CONTRADICTED, named, nodes};
 pub use self::report::{Health, LowDiskSpace, Reason};
 pub use self::resource::Resource;
-pub(crate) use self::vitals::SymptomKind;
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 pub use crate::data::label::{Label, Labelled};
 

@@ -11,7 +11,7 @@ use serde::ser::SerializeStruct as _;
 use serde::{Serialize, Serializer};
 
 use super::limits::{DISK_STALL_MAX, GROUPS_NAMED_MAX};
-use super::{DiskWatch, Resource, Usage};
+use super::{DiskWatch, Resource, SymptomKind, Usage};
 use crate::{GroupName, NodeAt};
 
 /// The health of one node.
@@ -281,66 +281,38 @@ impl Reason {
         stalled.into_iter().chain(low)
     }
 
-    /// Every value that [`Reason::label`] returns.
-    pub(crate) const LABELS: [&str; 23] = [
-        "starting",
-        "stopping",
-        "excluded",
-        "group_failed",
-        "no_quorum",
-        "catching_up",
-        "disk_stalled",
-        "low_disk_space",
-        "peers_low_on_space",
-        "snapshot_failed",
-        "replicas_differ",
-        "other_cluster",
-        "restored",
-        "wrong_clock",
-        "no_room_for_copy",
-        "contradicted",
-        "task_failed",
-        "cannot_open",
-        "cannot_restart",
-        "low_inodes",
-        "low_memory",
-        "low_descriptors",
-        "wrong_address",
-    ];
-
     /// Returns a short, stable name for use in metrics and logs.
     pub const fn label(&self) -> &'static str {
-        Self::LABELS[self.kind_index()]
+        self.kind().label()
     }
 
-    /// Returns a number that identifies the kind of reason, and is its position in [`Self::LABELS`].
-    pub(crate) const fn kind_index(&self) -> usize {
+    pub(crate) const fn kind(&self) -> SymptomKind {
         match self {
-            Self::Starting { .. } => 0,
-            Self::Stopping => 1,
-            Self::Excluded { .. } => 2,
-            Self::GroupFailed { .. } => 3,
-            Self::NoQuorum { .. } => 4,
-            Self::CatchingUp { .. } => 5,
-            Self::DiskStalled { .. } => 6,
-            Self::LowDiskSpace { .. } => 7,
-            Self::PeersLowOnSpace { .. } => 8,
-            Self::SnapshotFailed { .. } => 9,
-            Self::ReplicasDiffer { .. } => 10,
-            Self::OtherCluster { .. } => 11,
-            Self::Restored => 12,
-            Self::WrongClock { .. } => 13,
-            Self::NoRoomForCopy { .. } => 14,
-            Self::Contradicted { .. } => 15,
-            Self::TaskFailed { .. } => 16,
-            Self::CannotOpen { .. } => 17,
-            Self::CannotRestart { .. } => 18,
+            Self::Starting { .. } => SymptomKind::Starting,
+            Self::Stopping => SymptomKind::Stopping,
+            Self::Excluded { .. } => SymptomKind::Excluded,
+            Self::GroupFailed { .. } => SymptomKind::GroupFailed,
+            Self::NoQuorum { .. } => SymptomKind::NoQuorum,
+            Self::CatchingUp { .. } => SymptomKind::CatchingUp,
+            Self::DiskStalled { .. } => SymptomKind::DiskStalled,
+            Self::LowDiskSpace { .. } => SymptomKind::LowDiskSpace,
+            Self::PeersLowOnSpace { .. } => SymptomKind::PeersLowOnSpace,
+            Self::SnapshotFailed { .. } => SymptomKind::SnapshotFailed,
+            Self::ReplicasDiffer { .. } => SymptomKind::ReplicasDiffer,
+            Self::OtherCluster { .. } => SymptomKind::OtherCluster,
+            Self::Restored => SymptomKind::Restored,
+            Self::WrongClock { .. } => SymptomKind::WrongClock,
+            Self::NoRoomForCopy { .. } => SymptomKind::NoRoomForCopy,
+            Self::Contradicted { .. } => SymptomKind::Contradicted,
+            Self::TaskFailed { .. } => SymptomKind::TaskFailed,
+            Self::CannotOpen { .. } => SymptomKind::CannotOpen,
+            Self::CannotRestart { .. } => SymptomKind::CannotRestart,
             Self::LowResource { resource, .. } => match resource {
-                Resource::Inodes => 19,
-                Resource::Memory => 20,
-                Resource::Descriptors => 21,
+                Resource::Inodes => SymptomKind::LowInodes,
+                Resource::Memory => SymptomKind::LowMemory,
+                Resource::Descriptors => SymptomKind::LowDescriptors,
             },
-            Self::WrongAddress { .. } => 22,
+            Self::WrongAddress { .. } => SymptomKind::WrongAddress,
         }
     }
 

@@ -1,12 +1,11 @@
 //! The facts about a node that an operator sees in the cluster's status (PROTOCOL.md, M19).
-//!
-//! A reason is sent as its label, which [`SymptomKind`] interprets.
 
+use quicraft_identity::CredentialPart;
 use quicraft_transport::TransportHandle;
 use serde::{Deserialize, Serialize};
 
 use super::limits::CRLS_REPORTED_MAX;
-use super::{Health, Reason};
+use super::{Health, Labelled, Reason, SymptomKind};
 use crate::GroupName;
 
 /// A node's readiness, problems, disk and credentials, as returned by
@@ -47,51 +46,23 @@ pub struct CrlInUse {
 }
 
 /// A [`Reason`] in a form that can be sent to another node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Symptom {
-    /// The reason's [label](Reason::label).
-    pub reason: String,
+    /// The kind of the reason.
+    pub reason: Labelled<SymptomKind>,
     /// The error or the values behind the reason. It may be empty.
     pub detail: String,
     /// The groups that the reason names.
     pub groups: Vec<GroupName>,
 }
 
-/// The reasons in a peer's [`Vitals`] that affect this node's decisions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SymptomKind {
-    Starting,
-    NoQuorum,
-    Restored,
-    CannotOpen,
-    CannotRestart,
-    NoRoomForCopy,
-    /// Any other reason, including one that only a later version knows.
-    Other,
-}
-
-impl SymptomKind {
-    /// Interprets the [label](Reason::label) that a peer has sent.
-    fn from_label(label: &str) -> Self {
-        match label {
-            "starting" => Self::Starting,
-            "no_quorum" => Self::NoQuorum,
-            "restored" => Self::Restored,
-            "cannot_open" => Self::CannotOpen,
-            "cannot_restart" => Self::CannotRestart,
-            "no_room_for_copy" => Self::NoRoomForCopy,
-            _ => Self::Other,
-        }
-    }
-}
-
 /// The [expiry](quicraft_transport::certs::Expiry) of one part of a node's credentials.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CredentialExpiry {
-    /// The part: `certificate`, `ca` or `crl`.
-    pub part: String,
+    /// The part that expires.
+    pub part: Labelled<CredentialPart>,
     /// The number of seconds until the node can neither restart nor reconnect, by its own clock. It
     /// is 0 once that time has come.
     pub seconds_left: u64,
@@ -106,16 +77,16 @@ impl Vitals {
         let credentials = store.current();
         let now = store.now().as_secs();
         let crls = credentials.trust().crl_summaries().map(|summary| CrlInUse {
-            scope_hash: to_hex(summary.scope_hash),
+            scope_hash: hex::encode(summary.scope_hash),
             this_update: summary.this_update,
             revoked: summary.revoked as u64,
-            revoked_hash: to_hex(summary.revoked_hash),
+            revoked_hash: hex::encode(summary.revoked_hash),
         });
         let expiries = credentials
             .expiries()
             .into_iter()
             .map(|expiry| CredentialExpiry {
-                part: expiry.part.label().to_owned(),
+                part: expiry.part.into(),
                 seconds_left: expiry.at.saturating_sub(now),
                 is_near: now >= expiry.warns_from,
             });
@@ -129,25 +100,20 @@ impl Vitals {
         }
     }
 
-    /// Returns whether the node's health report has the reason with this [label](Reason::label).
-    pub fn has_symptom(&self, reason: &str) -> bool {
-        self.symptoms.iter().any(|symptom| symptom.reason == reason)
-    }
-
     /// Returns whether the node's health report has a reason of this kind.
-    pub(crate) fn reports(&self, kind: SymptomKind) -> bool {
-        self.symptoms.iter().any(|symptom| symptom.kind() == kind)
+    pub fn has_symptom(&self, kind: SymptomKind) -> bool {
+        self.symptoms.iter().any(|symptom| symptom.reason == kind)
     }
 
     /// Returns whether the node reports that `group` has a leader, or has had one a moment ago.
     pub(crate) fn serves(&self, group: &GroupName) -> bool {
-        if self.is_ready.is_none() || self.reports(SymptomKind::Starting) {
+        if self.is_ready.is_none() || self.has_symptom(SymptomKind::Starting) {
             return false;
         }
         let is_unserved = self.symptoms.iter().any(|symptom| {
             matches!(
-                symptom.kind(),
-                SymptomKind::NoQuorum | SymptomKind::CannotOpen
+                symptom.reason.known(),
+                Some(SymptomKind::NoQuorum | SymptomKind::CannotOpen)
             ) && symptom.groups.binary_search(group).is_ok()
         });
         !is_unserved
@@ -160,7 +126,7 @@ impl Vitals {
             return true;
         }
         self.symptoms.iter().any(|symptom| {
-            symptom.kind() == SymptomKind::CannotRestart
+            symptom.reason == SymptomKind::CannotRestart
                 && (symptom.groups.is_empty() || symptom.groups.contains(group))
         })
     }
@@ -169,69 +135,9 @@ impl Vitals {
 impl Symptom {
     fn new(reason: &Reason) -> Self {
         Self {
-            reason: reason.label().to_owned(),
+            reason: reason.kind().into(),
             detail: reason.detail(),
             groups: reason.groups().to_vec(),
-        }
-    }
-
-    pub(crate) fn kind(&self) -> SymptomKind {
-        SymptomKind::from_label(&self.reason)
-    }
-}
-
-fn to_hex(hash: [u8; 32]) -> String {
-    hash.map(|byte| format!("{byte:02x}")).concat()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-
-    #[test]
-    fn symptom_keeps_the_kind_of_its_reason() {
-        let cases = [
-            (
-                Reason::Starting {
-                    detail: String::new(),
-                },
-                SymptomKind::Starting,
-            ),
-            (
-                Reason::NoQuorum {
-                    groups: Vec::new(),
-                    unavailable: BTreeMap::new(),
-                },
-                SymptomKind::NoQuorum,
-            ),
-            (Reason::Restored, SymptomKind::Restored),
-            (
-                Reason::CannotOpen {
-                    groups: Vec::new(),
-                    error: String::new(),
-                },
-                SymptomKind::CannotOpen,
-            ),
-            (
-                Reason::CannotRestart {
-                    groups: Vec::new(),
-                    detail: String::new(),
-                },
-                SymptomKind::CannotRestart,
-            ),
-            (
-                Reason::NoRoomForCopy {
-                    groups: Vec::new(),
-                    missing: 1,
-                },
-                SymptomKind::NoRoomForCopy,
-            ),
-            (Reason::Stopping, SymptomKind::Other),
-        ];
-        for (reason, kind) in cases {
-            assert_eq!(Symptom::new(&reason).kind(), kind);
         }
     }
 }

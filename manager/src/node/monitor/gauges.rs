@@ -2,7 +2,7 @@
 
 use metrics::Gauge;
 
-use crate::data::health::{CopyProgress, CopyStage, DiskWatch, Health, Reason};
+use crate::data::health::{CopyProgress, CopyStage, DiskWatch, Health, Label as _, SymptomKind};
 
 /// The gauges of the health report.
 #[derive(Debug)]
@@ -10,7 +10,7 @@ pub(super) struct HealthGauges {
     ready: Gauge,
     without_leader: Gauge,
     asleep: Gauge,
-    reasons: [Gauge; Reason::LABELS.len()],
+    reasons: Vec<(SymptomKind, Gauge)>,
 }
 
 impl HealthGauges {
@@ -20,8 +20,13 @@ impl HealthGauges {
             ready: metrics::gauge!("quicraft_ready"),
             without_leader: metrics::gauge!("quicraft_groups_without_leader"),
             asleep: metrics::gauge!("quicraft_groups_asleep"),
-            reasons: Reason::LABELS
-                .map(|label| metrics::gauge!("quicraft_health_reason", "reason" => label)),
+            reasons: SymptomKind::ALL
+                .iter()
+                .map(|&kind| {
+                    let gauge = metrics::gauge!("quicraft_health_reason", "reason" => kind.label());
+                    (kind, gauge)
+                })
+                .collect(),
         }
     }
 
@@ -30,11 +35,8 @@ impl HealthGauges {
         self.ready.set(u8::from(health.is_ready()));
         let without_leader = health.groups_without_leader.len();
         self.without_leader.set(without_leader as f64);
-        for (index, gauge) in self.reasons.iter().enumerate() {
-            let applies = health
-                .reasons
-                .iter()
-                .any(|reason| reason.kind_index() == index);
+        for (kind, gauge) in &self.reasons {
+            let applies = health.reasons.iter().any(|reason| reason.kind() == *kind);
             gauge.set(u8::from(applies));
         }
     }

@@ -743,8 +743,8 @@ impl State {
         // itself quotes the errors of this node's requests.
         local.concerns.set(health.concerns().cloned().collect());
 
-        let kinds = health.concerns().map(Reason::kind_index);
-        let previous_kinds = self.health.concerns().map(Reason::kind_index);
+        let kinds = health.concerns().map(Reason::kind);
+        let previous_kinds = self.health.concerns().map(Reason::kind);
         let is_stopping = health.reasons.contains(&Reason::Stopping);
         if kinds.ne(previous_kinds) && !is_stopping {
             local.raise(Event::HealthChanged {

@@ -79,7 +79,7 @@ impl Observations {
             self.lag_max
                 .is_none_or(|lag_max| member.lag <= Some(lag_max))
         };
-        let is_restored = || vitals.is_some_and(|vitals| vitals.reports(SymptomKind::Restored));
+        let is_restored = || vitals.is_some_and(|vitals| vitals.has_symptom(SymptomKind::Restored));
         let is_current =
             has_responded && member.liveness != Liveness::Dead && keeps_up() && !is_restored();
 

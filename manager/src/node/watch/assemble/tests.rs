@@ -187,9 +187,9 @@ fn replica_without_a_leader_serves_only_until_an_election_is_overdue() {
         let mut reports = BTreeMap::from([1, 2, 3].map(|it| (it, Ok(report_of(it, 5, Some(3))))));
         kill(reports.get_mut(&3).unwrap().as_mut().unwrap(), 1);
         let no_quorum = Symptom {
-            reason: "no_quorum".to_owned(),
+            reason: crate::health::SymptomKind::NoQuorum.into(),
             groups: vec![name("orders/0")],
-            ..Symptom::default()
+            detail: String::new(),
         };
         let vitals = Vitals {
             is_ready: Some(!is_overdue),
