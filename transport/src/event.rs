@@ -617,8 +617,8 @@ impl fmt::Display for EventText<'_> {
                 write!(f, "closed the link to node {peer} at {address} with {code}: {detail}")
             }
             Event::KeyPinned { peer, key_hash } => {
-                write!(f, "pinned the key of node {peer}, with SHA-256 hash ")?;
-                key_hash.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                let hash = hex::encode(key_hash);
+                write!(f, "pinned the key of node {peer}, with SHA-256 hash {hash}")
             }
             Event::CredentialsRead { problem: None } => f.write_str("loaded the credential files"),
             Event::CredentialsRead { problem: Some(problem) } => {

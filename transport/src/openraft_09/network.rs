@@ -30,6 +30,7 @@ use super::wire::{
     AppendRange, AppendReply, Ids, SnapshotHead, Vote, VoteReply, VoteRequestBody, encode_head,
     method,
 };
+use crate::connection_state;
 use crate::raft_common::client::{Client, raise_unsendable, refused_entry};
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
 use crate::raft_common::snapshot::SnapshotIo;
@@ -309,12 +310,8 @@ where
     /// Returns the delays between retries, which double from 50 ms up to 500 ms. openraft sends no
     /// heartbeats to the peer during such a delay.
     fn backoff(&self) -> Backoff {
-        let mut next_delay = APPEND_BACKOFF_MIN;
-        Backoff::new(std::iter::from_fn(move || {
-            let delay = next_delay;
-            next_delay = (next_delay * 2).min(APPEND_BACKOFF_09_MAX);
-            Some(delay)
-        }))
+        let mut delays = connection_state::Backoff::new(APPEND_BACKOFF_MIN, APPEND_BACKOFF_09_MAX);
+        Backoff::new(std::iter::repeat_with(move || delays.next_bound()))
     }
 }
 
