@@ -98,7 +98,8 @@ impl Context {
     }
 
     /// Returns a random number that differs for each command and each timer. Clients cannot predict
-    /// it, but it follows from the shard's log and snapshots, and has too few bits for a key.
+    /// it once the cluster has switched to protocol version 10. It follows from the shard's log and
+    /// snapshots, and has too few bits for a key.
     pub fn seed(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.index.to_le_bytes());

@@ -194,7 +194,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
         let _ = context;
     }
 
-    /// Returns whether a snapshot, a command or a query may be used although this release ignores its data in a
+    /// Returns whether a snapshot, a request or a response may be used although this release ignores its data in a
     /// field with the name `field`. Defaults to `false`, so that such data stops the shard on this
     /// node. Return `true` for a field that you have removed on purpose, or that the type still reads
     /// but no longer writes.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::openraft_010::{CodecError, fingerprint, had_fingerprint};
+use quicraft_transport::openraft_010::{CodecError, check_written, fingerprint, had_fingerprint};
 
 use super::Shard;
 use super::client::{Outgoing, Progress};
@@ -177,12 +177,15 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
-        entry::decode(response).map_err(|error| {
-            Error::from(Problem::NoResponse {
-                shard: self.name().clone(),
-                reason: error.in_full(),
+        let checked = check_written::<S::Response>(response, S::may_ignore);
+        checked
+            .and_then(|()| entry::decode(response))
+            .map_err(|error| {
+                Error::from(Problem::NoResponse {
+                    shard: self.name().clone(),
+                    reason: error.in_full(),
+                })
             })
-        })
     }
 
     fn encode(&self, command: &S::Command) -> Result<Outgoing, Error> {

@@ -404,6 +404,36 @@ async fn command_that_would_lose_a_field_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn response_that_would_lose_a_field_is_an_error() {
+    #[derive(Serialize, Deserialize)]
+    struct Issued {
+        #[serde(skip_serializing)]
+        #[expect(dead_code, reason = "only serde reads it")]
+        token: Option<u64>,
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Tokens;
+
+    impl StateMachine for Tokens {
+        type Command = ();
+        type Response = Issued;
+
+        fn apply(&mut self, (): ()) -> Issued {
+            Issued { token: Some(7) }
+        }
+    }
+
+    let declare = |node: NodeBuilder| node.shards::<Tokens>("tokens", 1);
+    let cluster = TestCluster::start(1, declare).await.unwrap();
+    let tokens = cluster.node(1).shards::<Tokens>("tokens").unwrap();
+    let shard = tokens.for_key("").with_timeout(PATIENCE);
+    let error = shard.propose(()).await.map(drop).unwrap_err();
+    assert!(format!("{error:#}").contains("Issued.token"), "{error:#}");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn snapshot_with_data_in_an_unknown_field_is_loaded_only_on_request() {
     #[derive(Default, Serialize, Deserialize)]
     struct Empty<const MAY_IGNORE: bool> {}

@@ -16,6 +16,7 @@ use serde::de::{
     SeqAccess, VariantAccess, Visitor,
 };
 
+use super::super::encoding::Encoding;
 use super::super::named;
 use crate::raft_common::codec::CodecError;
 
@@ -34,6 +35,15 @@ pub(super) struct Unread {
 /// Decodes `bytes`, and also returns the fields that the first value of each struct lacks.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<Unread>), CodecError> {
     let Decoded { value, unread } = named::decode(bytes)?;
+    Ok((value, unread))
+}
+
+/// Works like [`decode`] for a value in any `encoding` that has field names.
+pub(super) fn decode_as<T: DeserializeOwned>(
+    encoding: Encoding,
+    bytes: &[u8],
+) -> Result<(T, Vec<Unread>), CodecError> {
+    let Decoded { value, unread } = encoding.decode(bytes, usize::MAX)?;
     Ok((value, unread))
 }
 

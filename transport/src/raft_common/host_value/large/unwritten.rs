@@ -23,11 +23,17 @@ pub fn check_written<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     may_ignore: fn(&str) -> bool,
 ) -> Result<(), CodecError> {
-    let Some(value) = bytes.strip_prefix(&[Encoding::MessagePack.tag()]) else {
+    let Some((&tag, value)) = bytes.split_first() else {
         return Ok(());
     };
-    let (value, unread) = unread::decode::<T>(value)?;
-    check(&value, unread, may_ignore)
+    match Encoding::of_tag(tag) {
+        // Without names, a value that lacks a field does not survive its encoding at all.
+        None | Some(Encoding::Positional) => Ok(()),
+        Some(encoding) => {
+            let (value, unread) = unread::decode_as::<T>(encoding, value)?;
+            check(&value, unread, may_ignore)
+        }
+    }
 }
 
 /// Checks that each field which was `unread` when `value` was decoded has been left out only
@@ -188,5 +194,27 @@ mod tests {
         assert_eq!(lost(&Current { total: 1 }), None);
         let address = IpAddr::from([127, 0, 0, 1]);
         assert_eq!(lost(&(Duration::ZERO, 1..2, address, u128::MAX)), None);
+    }
+
+    #[test]
+    fn unwritten_field_is_found_in_a_fallback_encoding() {
+        #[derive(Serialize, Deserialize)]
+        struct Update {
+            owner: Option<Option<u8>>,
+            #[serde(skip_serializing)]
+            #[expect(dead_code, reason = "only serde reads it")]
+            password: Option<u8>,
+        }
+
+        let update = Update {
+            owner: Some(None),
+            password: Some(7),
+        };
+        let mut bytes = bytes::BytesMut::new();
+        let encoder = super::super::super::ValueForm::Named.encoder();
+        encoder.encode(&update, usize::MAX, &mut bytes).unwrap();
+        assert_ne!(bytes[0], Encoding::MessagePack.tag());
+        let checked = check_written::<Update>(&bytes, |_| false);
+        assert!(matches!(checked, Err(CodecError::UnwrittenField { .. })));
     }
 }
