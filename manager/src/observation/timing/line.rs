@@ -62,6 +62,8 @@ impl Exchange {
         let outbound = peer_elapsed.saturating_sub(self.sent - reference.sent);
         let inbound = (self.received - reference.received)
             .saturating_sub(peer_elapsed)
+            // Clocks drift, but the round trip shows how long the response can have waited at most.
+            .min(self.round_trip().saturating_sub(reference.round_trip()))
             .saturating_sub(self.timer_delay * TASKS_PER_RESPONSE);
         let allowed = reference.round_trip() * (LATE_FACTOR - 1) + LATE_MARGIN;
         inbound > allowed && inbound / 2 > outbound
@@ -87,7 +89,8 @@ impl Inbound {
                 exchange
             }
         };
-        self.queued = (self.queued << 1) | u8::from(exchange.has_queued_since(&reference));
+        let has_queued = exchange.has_queued_since(&reference);
+        self.queued = (self.queued << 1) | u8::from(has_queued);
 
         // A snapshot fills even a line that is fast enough for the writes.
         if exchange.snapshot_bytes != self.snapshot_bytes {
@@ -96,7 +99,12 @@ impl Inbound {
         }
 
         let age = exchange.sent - reference.sent;
-        let is_better = exchange.round_trip() <= reference.round_trip() + age / REFERENCE_AGEING;
+        let is_better = if has_queued {
+            // A queue that never empties is eventually taken for a longer route.
+            age >= LINE_RECOVERY_MAX
+        } else {
+            exchange.round_trip() <= reference.round_trip() + age / REFERENCE_AGEING
+        };
         self.reference = Some(if is_better { exchange } else { reference });
     }
 
@@ -229,6 +237,13 @@ mod tests {
         assert!(path.probe(1, 200, 1));
         assert!(path.probe(1, 1, 8 - QUEUED_RESPONSES_MIN));
         assert!(!path.probe(1, 1, 1));
+    }
+
+    #[test]
+    fn lasting_queue_counts_until_it_may_be_a_longer_route() {
+        let mut path = Path::new(1);
+        assert!(path.probe(1, 200, 1_000));
+        assert!(!path.probe(1, 200, LINE_RECOVERY_MAX.as_secs().try_into().unwrap()));
     }
 
     #[test]

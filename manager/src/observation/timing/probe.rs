@@ -212,7 +212,18 @@ impl Probes {
                 }
             }
         }
-        lock(&self.line).record(&queued, Instant::now());
+
+        let now = Instant::now();
+        let mut line = lock(&self.line);
+        let was_clear = line.state(now) == Line::Clear;
+        line.record(&queued, now);
+        if was_clear && line.state(now) == Line::Full {
+            tracing::warn!(
+                target: "quicraft::timing", node = %self.transport.node_id(),
+                "the data from all peers queues on its way to this node, so nodes with faster \
+                 lines will lead for a while; check this machine's inbound bandwidth"
+            );
+        }
     }
 
     fn is_majority_punctual(&self) -> bool {
@@ -346,11 +357,8 @@ impl Probes {
         let probe = probe.upgrade()?;
         // `is_majority_punctual` locks every probe, so call it before locking this probe.
         let line = probe.state().line;
-        let is_late = match line {
-            // A full line makes probes late too, but that is no reason to move if most lines are as slow.
-            Line::Full => are_most_clear(&self.lines()),
-            Line::Clear | Line::Recovering => probe.state().lateness.is_slow(),
-        };
+        let has_slowest_line = line == Line::Full && are_most_clear(&self.lines());
+        let is_late = has_slowest_line || probe.state().lateness.is_slow();
         let slow = is_late && self.is_majority_punctual();
 
         let mut probed = probe.state();
