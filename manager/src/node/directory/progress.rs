@@ -176,8 +176,18 @@ impl Progress {
     pub(crate) fn not_formed(&self, started: Instant) -> ClusterError {
         ClusterError::NotFormed {
             waited: started.elapsed(),
-            pending: self.report().pending(),
+            pending: self.awaited().pending(),
         }
+    }
+
+    /// Returns the part of the [report](Self::report) for which a starting node waits. It leaves out the
+    /// unfinished additions and removals of other nodes, which may last for as long as those are down.
+    pub(crate) fn awaited(&self) -> FormationReport {
+        let mut report = self.report();
+        report.nodes.retain(|node, state| {
+            *node == self.me || self.configured.contains(node) || *state == FormationState::Done
+        });
+        report
     }
 
     /// Returns the progress of cluster formation.
