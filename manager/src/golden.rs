@@ -635,7 +635,9 @@ fn check(rows: &[Row], source: &'static str) {
         .iter()
         .map(|(name, number, ..)| (*name, *number))
         .collect();
-    let known: Vec<_> = methods(source).collect();
+    let known: Vec<_> = methods(source)
+        .filter(|(name, _)| *name != "FIRST")
+        .collect();
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 

@@ -146,8 +146,8 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Opens the data directory at `path` for the given cluster and node ID, using
-    /// [`Layout::LogsInDatabase`]. If the directory is missing or empty, it is created and marked
+    /// Opens the data directory at `path` for the given cluster and node ID.
+    /// If the directory is missing or empty, it is created and marked
     /// as belonging to this node.
     ///
     /// This function blocks on the file system.
@@ -157,11 +157,11 @@ impl DataFolder {
     /// Returns a [`FolderError`] if the directory cannot be used. A directory that belongs to
     /// another node or has a different layout is left unchanged.
     pub fn open(path: &Path, cluster: &str, node: u64) -> Result<Self, FolderError> {
-        Self::open_up_to(path, cluster, node, Layout::LogsInDatabase)
+        Self::open_up_to(path, cluster, node, Layout::LogsInFiles)
     }
 
-    /// Opens a data directory like [`DataFolder::open`], but accepts the layout `newest` as well as
-    /// any older layout. A new directory is created with the layout `newest`.
+    /// Opens a data directory like [`DataFolder::open`], but refuses any layout after
+    /// `newest`. A new directory is created with the layout `newest`.
     ///
     /// # Errors
     ///

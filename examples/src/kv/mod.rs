@@ -25,11 +25,6 @@ pub mod stop;
 pub mod store;
 pub mod types;
 
-// An alias that keeps an older path working. `kv` itself does not use it.
-#[doc(hidden)]
-#[cfg(not(without_drills))]
-pub use crate::cluster::die_at;
-
 pub use quicraft_admin::{events, metrics};
 
 pub use config::{Config, ConfigError, Settings};

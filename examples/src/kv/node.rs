@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::calls::Calls;
 use super::config::Config;
-use super::folder::{DataFolder, FolderError, Layout};
+use super::folder::{DataFolder, FolderError};
 use super::host::{HostError, KvHost, raft_config};
 use super::http;
 use super::links::Links;
@@ -455,12 +455,7 @@ fn open_disk(config: &Config) -> Result<(Store, Incarnation, FileSnapshots), Nod
 }
 
 pub(crate) fn open_store(config: &Config) -> Result<Store, NodeError> {
-    let folder = DataFolder::open_up_to(
-        &config.data,
-        &config.cluster,
-        config.node,
-        Layout::LogsInFiles,
-    )?;
+    let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
     let options = StoreOptions {
         cache_bytes: config.cache_bytes,
         ..StoreOptions::default()

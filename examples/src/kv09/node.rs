@@ -22,7 +22,7 @@ use super::store::Store;
 use crate::kv::links::Links;
 use crate::kv::node::{Entrance, GOODBYE, RUNS};
 use crate::kv::process::Runs;
-use crate::kv::{Config, DataFolder, NodeError, http};
+use crate::kv::{Config, DataFolder, Layout, NodeError, http};
 
 /// The name of the database file in the data directory.
 const DATABASE: &str = "kv09.redb";
@@ -122,7 +122,12 @@ impl Runs for Node {
 /// Opens the data directory and the store, and loads the node's incarnation. This function blocks
 /// on disk I/O.
 fn open_disk(config: &Config) -> Result<(DataFolder, Store, Incarnation), NodeError> {
-    let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
+    let folder = DataFolder::open_up_to(
+        &config.data,
+        &config.cluster,
+        config.node,
+        Layout::LogsInDatabase,
+    )?;
     let path = folder.path().join(DATABASE);
     let store = Store::open(&path, config.cache_bytes).map_err(failed("open the database"))?;
     let incarnation = Incarnation::persisted(&folder.path().join(RUNS))?;

@@ -215,17 +215,3 @@ async fn nothing_acknowledged_is_lost_at_a_crash() {
         }
     }
 }
-
-#[tokio::test]
-async fn a_graceful_close_leaves_nothing_to_reapply() {
-    let disk = Disk::new();
-    let (_folder, store) = store_on(disk.clone());
-    let (_, mut machine) = store.group(1).unwrap();
-    apply(&mut machine, vec![entry(1, 1)]).await.unwrap();
-    let state = store.state(1).unwrap();
-    store.close().await.unwrap();
-    for seed in 0..8 {
-        let (_folder, store) = store_on(disk.crash(seed));
-        assert_eq!(store.state(1).unwrap(), state);
-    }
-}

@@ -65,10 +65,10 @@ async fn a_panic_in_the_writer_fails_the_store() {
     let (_, mut machine) = store.group(1).unwrap();
     disk.panic_once();
     store.erase(1).await.unwrap_err();
-    let error = apply(&mut machine, vec![entry(1, 2)]).await.unwrap_err();
-    assert!(matches!(typed(&error), StoreError::Panicked), "{error}");
     let failure = store.failed().await;
     assert!(matches!(failure, StoreError::Panicked), "{failure}");
+    let error = apply(&mut machine, vec![entry(1, 2)]).await.unwrap_err();
+    assert!(matches!(typed(&error), StoreError::Panicked), "{error}");
     store.close().await.unwrap();
 }
 

@@ -77,11 +77,11 @@ fn a_damaged_stamp_or_another_layout_is_refused() {
     fs::write(path.join("identity.toml"), "format = 1\nclus").unwrap();
     let error = open(&path, CLUSTER, 7).unwrap_err();
     assert!(matches!(error, FolderError::Damaged { .. }), "{error}");
-    let stamp = format!("format = 2\ncluster = \"{CLUSTER}\"\nnode = 7\n");
+    let stamp = format!("format = 3\ncluster = \"{CLUSTER}\"\nnode = 7\n");
     fs::write(path.join("identity.toml"), stamp).unwrap();
     let error = open(&path, CLUSTER, 7).unwrap_err();
     assert!(
-        matches!(error, FolderError::Format { found: 2, .. }),
+        matches!(error, FolderError::Format { found: 3, .. }),
         "{error}"
     );
 }

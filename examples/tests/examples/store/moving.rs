@@ -106,7 +106,7 @@ async fn logs_are_moved_intact_when_the_store_opens() {
 
     // Version 0.1.0 opens a directory this way, and must not mistake it for one with empty
     // logs.
-    let error = DataFolder::open(&path, CLUSTER, 1).unwrap_err();
+    let error = DataFolder::open_up_to(&path, CLUSTER, 1, Layout::LogsInDatabase).unwrap_err();
     assert!(
         matches!(error, FolderError::Format { found: 2, .. }),
         "{error}"
