@@ -113,10 +113,10 @@ GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --bin quicraft-guard --locked \
 	&& $${CARGO_TARGET_DIR:-target}/debug/quicraft-guard
 
 # Checks for valgrind first, so that nothing is built if it is missing.
-guard: ## Compare hot-path instruction counts with tests/guard/baseline.txt.
+guard: ## Compare hot-path instruction counts with bench/guard/baseline.txt.
 	@if ! valgrind --version >/dev/null 2>&1; then \
 		echo "skipped: instruction counts of the hot paths, because valgrind is not installed"; \
-	elif [ ! -f tests/guard/baseline.txt ]; then \
+	elif [ ! -f bench/guard/baseline.txt ]; then \
 		echo "skipped: instruction counts of the hot paths, because there is no baseline yet"; \
 		echo "         (make guard-baseline)"; \
 	else \
@@ -275,18 +275,18 @@ plots: ## Rewrite the figures in the documentation from the last results of `mak
 	$(BENCH) plot target/bench
 
 # CASES selects cases, as in `make wan CASES="'values-*' zone"`.
-# `tests/wan/run --help` lists the cases and the other options.
+# `bench/wan/run --help` lists the cases and the other options.
 wan: ## Compare kv with etcd across emulated data centres (needs root); write target/wan.
 	cargo build --release --locked -p quicraft-certs
 	cargo build --release --locked -p quicraft-examples --bin kv
-	tests/wan/run target/release $(CASES)
+	bench/wan/run target/release $(CASES)
 
 scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check the costs.
 	$(BUILD_NOTES)
 	tests/processes/scale target/release
 
 ir-lines: ## Count the lines of LLVM IR, which determine the build time, and fail above a limit.
-	tests/ir-lines/run
+	bench/ir-lines/run
 
 ##@ Releasing
 .PHONY: release

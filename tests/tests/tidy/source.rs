@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, OnceLock};
 
 /// The directories to scan, in addition to the files in the repository root.
-const DIRECTORIES: [&str; 11] = [
+const DIRECTORIES: [&str; 12] = [
     "identity",
     "certs",
     "transport",
@@ -15,6 +15,7 @@ const DIRECTORIES: [&str; 11] = [
     "admin",
     "quicraft",
     "tests",
+    "bench",
     "examples",
     "docs",
     ".ci",

@@ -83,7 +83,7 @@ fn the_guides_show_nothing_but_code_that_runs() {
         "examples/guide",
         "quicraft/examples",
         "examples/tests/examples/guide",
-        "tests/bench/src/cluster",
+        "bench/src/cluster",
     ];
     let sources = directories
         .into_iter()

@@ -3,7 +3,7 @@
 //! Both nodes run in this process, so the figure is their sum. The temporary directory needs space
 //! for five times the state.
 
-#[path = "../../../quicraft/tests/node/file_state.rs"]
+#[path = "../../quicraft/tests/node/file_state.rs"]
 mod file_state;
 
 use std::fs::File;

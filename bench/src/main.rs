@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn documented_commands_parse() {
         let pages = [
-            include_str!("../../../docs/performance.md"),
-            include_str!("../../../README.md"),
-            include_str!("../../../CONTRIBUTING.md"),
+            include_str!("../../docs/performance.md"),
+            include_str!("../../README.md"),
+            include_str!("../../CONTRIBUTING.md"),
         ];
         // Match both the `cargo run` form and the commands above the generated tables.
         let text = pages.concat();
