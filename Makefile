@@ -84,9 +84,9 @@ features: ## Check the libraries with other feature combinations.
 # The nemesis is excluded because it is internal, and rustdoc 1.95 panics on its group types.
 DOC := RUSTDOCFLAGS="-D warnings" cargo doc --workspace --exclude quicraft-nemesis --lib --no-deps --locked
 
-doc: ## Build the API documentation, and compare the public API with tests/public-api.
+doc: ## Build the API documentation, and compare the public API with tools/public-api.
 	$(DOC)
-	tests/public-api/run check
+	tools/public-api/run check
 
 deny: ## Check the dependencies' licences, bans, sources and advisories.
 	@if ! cargo deny --version >/dev/null 2>&1; then \
@@ -148,9 +148,9 @@ readme: ## Run the README's example as three processes, and kill them.
 ##@ Files that are generated and committed
 .PHONY: public-api guard-baseline
 
-public-api: ## Record the current public API in tests/public-api.
+public-api: ## Record the current public API in tools/public-api.
 	$(DOC)
-	tests/public-api/run write
+	tools/public-api/run write
 
 guard-baseline: ## Record the current instruction counts as the baseline, and print the difference.
 	$(GUARD) baseline
@@ -212,8 +212,8 @@ coverage: ## Print the line coverage of each crate (needs the rustup component l
 
 released-api: ## Compile the examples of version FROM (default 0.1.6) against this code, and run some.
 	for version in $(FROM); do \
-		release=$$(tests/released/commit $$version) && tests/released/run $$release && \
-			tests/released/readme compile $$release || exit 1; \
+		release=$$(tools/released/commit $$version) && tools/released/run $$release && \
+			tools/released/readme compile $$release || exit 1; \
 	done
 
 FROM ?= 0.1.6
@@ -225,15 +225,15 @@ upgrade: ## Upgrade clusters of kv and of the README's program under load from v
 	[ -d target/upgrade/build ] || { mkdir -p target/upgrade/build && \
 		cp -a "$${CARGO_TARGET_DIR:-target}/release" target/upgrade/build/; }
 	for version in $(FROM); do \
-		release=$$(tests/released/commit $$version) && $(CLUSTER) upgrade --from $$release --json && \
-			tests/released/readme upgrade $$release || exit 1; \
+		release=$$(tools/released/commit $$version) && $(CLUSTER) upgrade --from $$release --json && \
+			tools/released/readme upgrade $$release || exit 1; \
 	done
 
 latest-deps: ## Build and run the README's example with the newest dependencies that resolve.
 	tests/readme/run latest
 
 platforms: ## Type-check the libraries with the minimum Rust version, and for macOS and Windows.
-	tests/platforms/run
+	tools/platforms/run
 
 verify-aws: ## Lint and test with the optional aws-lc-rs crypto provider (not part of verify).
 	cargo clippy $(AWS_PACKAGES) --all-targets --locked --features $(AWS) -- -D warnings
@@ -292,5 +292,5 @@ ir-lines: ## Count the lines of LLVM IR, which determine the build time, and fai
 .PHONY: release
 
 release: ## Package the crates, run the failover demo from them, and tag the versions.
-	tests/packages/run
-	tests/packages/tag
+	tools/packages/run
+	tools/packages/tag

@@ -62,4 +62,4 @@ jobs:
       - run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
-      - run: tests/platforms/run minimum
+      - run: tools/platforms/run minimum

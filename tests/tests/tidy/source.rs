@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, OnceLock};
 
 /// The directories to scan, in addition to the files in the repository root.
-const DIRECTORIES: [&str; 12] = [
+const DIRECTORIES: [&str; 13] = [
     "identity",
     "certs",
     "transport",
@@ -16,6 +16,7 @@ const DIRECTORIES: [&str; 12] = [
     "quicraft",
     "tests",
     "bench",
+    "tools",
     "examples",
     "docs",
     ".ci",

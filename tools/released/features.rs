@@ -1,4 +1,4 @@
-//! The README's counters, with a release number, timers and request IDs. `tests/released/readme`
+//! The README's counters, with a release number, timers and request IDs. `tools/released/readme`
 //! builds this program with the libraries of the previous version too, so it uses only that API.
 //!
 //! The cluster holds its switches back, so that a node can be rolled back, until a node starts with
