@@ -18,7 +18,7 @@ use quicraft_transport::{GroupId, Incarnation, Transport, TransportConfig};
 use tokio::time::Instant;
 
 use super::app::{Answer, Command, Machine, Types};
-use quicraft_examples::memory::Log;
+use quicraft_small_examples::memory::Log;
 
 /// The ID of the group that holds the cluster state. It must be the same on all nodes and never
 /// change.

@@ -17,7 +17,7 @@ use quicraft_transport::{
 
 use super::app::{Answer, Command, Machine, Types};
 use super::forwarding;
-use quicraft_examples::memory::Log;
+use quicraft_small_examples::memory::Log;
 
 /// The group's ID on the wire. It must be the same on all nodes. The two highest IDs are reserved.
 const GROUP: GroupId = GroupId::new(1);

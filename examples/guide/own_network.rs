@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::app::{Command, Machine, Types};
 use super::http::{HttpNetwork, routes};
-use quicraft_examples::memory::Log;
+use quicraft_small_examples::memory::Log;
 
 struct Node {
     raft: Raft<Types, Machine>,

@@ -23,10 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, Raft};
-use quicraft_examples::node_list::read_nodes;
 use quicraft_identity::{
     CredentialFiles, CredentialSettings, CredentialStore, Credentials, NodeId,
 };
+use quicraft_small_examples::node_list::read_nodes;
 use quicraft_storage::log_store::LogStoreOptions;
 use quicraft_storage::{Checkpoint, State, Storage};
 use quicraft_transport::openraft_010::{RaftFactory, RaftTiming, raft_config, serve};

@@ -5,24 +5,23 @@
 //! under faults. These tests cover what only real processes, sockets and files can show.
 #![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
-mod api;
-#[cfg(unix)]
-mod backup;
-mod browser;
-#[cfg(unix)]
-mod by_hand;
-mod drills;
 #[cfg(unix)]
 mod fixtures;
 mod guide;
-mod kv_cluster;
 #[cfg(target_os = "linux")]
 mod notes;
 #[cfg(unix)]
 mod privacy;
-mod process;
 mod programs;
-mod store;
+#[cfg(unix)]
+mod runbook;
 mod support;
 #[cfg(unix)]
 mod tools;
+
+/// The repository root.
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// One of this crate's programs. The other programs of the workspace are in the same directory.
+#[cfg(unix)]
+const PROGRAM: &str = env!("CARGO_BIN_EXE_counter");

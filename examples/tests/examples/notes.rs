@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use tokio::net::UnixDatagram;
 
-use crate::backup::runbook::run_on_practice_cluster;
+use crate::runbook::run_on_practice_cluster;
 
 #[tokio::test]
 async fn node_keeps_its_files_and_probes_when_clients_use_up_its_descriptors() {

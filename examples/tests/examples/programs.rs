@@ -10,7 +10,7 @@ use quicraft_certs::{Authority, ClusterName, NodeId};
 use quicraft_drills::ports::Ports;
 use tempfile::TempDir;
 
-use crate::support::{LONG, Running, files, top};
+use crate::support::{LONG, Running};
 
 /// Uses fewer groups than the default, because this is a debug build.
 #[test]
@@ -110,37 +110,4 @@ fn own_pki_runs_with_external_certificates_and_a_node_list() {
     };
     assert!(first.starts_with("in the log: node "), "{first}");
     assert_eq!(first, second);
-}
-
-/// Collects the arguments that follow `--bin PROGRAM --` anywhere in the documentation.
-fn documented(program: &str) -> Vec<String> {
-    let start = format!("--bin {program} -- ");
-    let mut documents = files("docs", "md");
-    documents.extend(["README.md", "CONTRIBUTING.md", "examples/README.md"].map(top));
-    let texts = documents
-        .iter()
-        .map(|file| std::fs::read_to_string(file).unwrap());
-    let options = texts.flat_map(|text| {
-        let after = text.split(&start).skip(1);
-        let options = after.map(|rest| rest.split(['`', '\n']).next().unwrap().to_owned());
-        options.collect::<Vec<_>>()
-    });
-    options.collect()
-}
-
-/// `--help` succeeds only if all arguments before it are valid.
-#[test]
-fn documented_kv_cluster_commands_parse() {
-    let jobs = documented("kv-cluster");
-    assert!(jobs.len() > 5, "{jobs:?}");
-    for job in jobs {
-        if job.contains("--openraft 0.9") && !cfg!(feature = "openraft-09") {
-            continue;
-        }
-        let mut program = Command::new(env!("CARGO_BIN_EXE_kv-cluster"));
-        let asked = program.args(job.split_whitespace()).arg("--help");
-        let output = asked.output().unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{job}: {errors}");
-    }
 }

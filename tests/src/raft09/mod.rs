@@ -17,7 +17,7 @@ mod groups;
 mod log;
 mod machine;
 /// The example's storage adapter, which only forwards to a log and a state machine.
-#[path = "../../../examples/src/kv09/storage.rs"]
+#[path = "../../../examples/kv/src/kv09/storage.rs"]
 mod storage;
 
 pub use self::groups::{Groups09, Node09, config09};

@@ -122,7 +122,12 @@ fn authenticated_node_has_one_private_constructor() {
 /// Cargo already refuses dependencies that would form a cycle.
 #[test]
 fn crates_do_not_depend_on_higher_layers() {
-    let rig = ["quicraft-tests", "quicraft-drills", "quicraft-examples"];
+    let rig = [
+        "quicraft-tests",
+        "quicraft-drills",
+        "quicraft-examples",
+        "quicraft-small-examples",
+    ];
     for (directory, forbidden) in [
         ("identity", &["quinn", "openraft", "bincode", "tokio"][..]),
         (
@@ -151,7 +156,7 @@ fn crates_do_not_depend_on_higher_layers() {
 #[test]
 fn kv_does_not_need_the_drills() {
     let gated = "#[cfg(not(without_drills))]\npub use quicraft_drills";
-    for source in files_in(&["examples/src/"]).filter(|it| !it.path.contains("/kv-cluster")) {
+    for source in files_in(&["examples/kv/src/"]).filter(|it| !it.path.contains("/kv-cluster")) {
         let source = Source::new(&source.path, &source.text.replace(gated, "\n"));
         let uses = source.naming("quicraft_drills");
         assert_none(uses.map(|(line, _)| source.at(line, "kv must build without the drills")));

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use openraft::errors::MembershipError;
 use openraft::membership::RaftMembershipEdit;
 use openraft::{BasicNode, Membership};
-use quicraft_examples::memory::Log;
 use quicraft_manager::{
     GroupName, GroupSpec, RaftManager, RaftManagerConfig, StartGroupError, raft_config,
 };
+use quicraft_small_examples::memory::Log;
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
 

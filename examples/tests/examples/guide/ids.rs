@@ -11,8 +11,8 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{BasicNode, EntryPayload, Raft};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_examples::memory::Log;
 use quicraft_manager::raft_config;
+use quicraft_small_examples::memory::Log;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds, RaftFactory, serve_with_ids};
 use quicraft_transport::{GroupId, Incarnation, RosterEntry, Transport};
 

@@ -80,6 +80,7 @@ fn uncommented(code: &str) -> String {
 fn the_guides_show_nothing_but_code_that_runs() {
     let directories = [
         "examples/src",
+        "examples/kv/src",
         "examples/guide",
         "quicraft/examples",
         "examples/tests/examples/guide",

@@ -10,8 +10,8 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{BasicNode, Raft};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_examples::memory::Log;
 use quicraft_manager::raft_config;
+use quicraft_small_examples::memory::Log;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftTiming, serve};
 use quicraft_transport::{
     GroupId, Incarnation, LinkState, Registration, Roster, RosterEntry, Transport, TransportConfig,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
-use quicraft_examples::memory::Log;
 use quicraft_manager::{
     ChangeOptions, ClusterSpec, Group, GroupName, GroupSelection, GroupSpec, NewGroup, NodeRecord,
     RaftManager, RaftManagerConfig, group_factory, raft_config,
 };
+use quicraft_small_examples::memory::Log;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftTiming};
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::Instant;

@@ -14,7 +14,6 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::process::nodes::succeeds;
 use crate::support::{LONG, search_path, top};
 
 const INDEX: &str = "README.md";
@@ -100,7 +99,9 @@ async fn run(script: &str) -> Result<(), String> {
     let logs = "tail -n 8 node-*/log; echo '==> output <=='; tail -n 40 output";
     let mut tail = Command::new("bash");
     let tail = tail.args(["-c", logs]).current_dir(directory.path());
-    Err(format!("{ended:?}\n{}", succeeds(tail).await))
+    let output = tail.output().await.unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    Err(format!("{ended:?}\n{printed}"))
 }
 
 #[tokio::test]

@@ -169,16 +169,31 @@ async fn the_page_shows_and_changes_the_cluster() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_of_a_node_is_read_only_and_shows_markup_as_text() {
+    use quicraft::{NodeBuilder, StateMachine};
     use quicraft_storage::restart::LostFile;
+    use serde::{Deserialize, Serialize};
 
-    use crate::tools::{names, serve};
+    #[derive(Default, Serialize, Deserialize)]
+    struct Names(Vec<String>);
+
+    impl StateMachine for Names {
+        type Command = String;
+        type Response = ();
+
+        fn apply(&mut self, name: String) {
+            self.0.push(name);
+        }
+    }
 
     const NAME: &str = "<img src=x onerror=\"document.title='hacked'\"><b>Ann & Bo</b></li>";
     let Some(browser) = Browser::start().await else {
         return;
     };
+    let names = |node: NodeBuilder| node.shards::<Names>("names", 3).admin();
     let (page, cluster) = (Page(browser), TestCluster::start(1, names).await.unwrap());
-    let server = serve(cluster.node(1)).await;
+    let any_port = ([127, 0, 0, 1], 0).into();
+    let admin = cluster.node(1).admin().unwrap();
+    let server = admin.serve_http(any_port).await.unwrap();
     let url = format!("http://{}/", server.local_addr().unwrap());
     page.0.open(&url).await;
     let lacks_shards = |shown: &Value| !says(&shown["groups"], &["names/2"]);

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quicraft_manager::zones::Zone;
+use quicraft_small_examples::text_file::read_text;
 use serde::Deserialize;
 
 use super::ConfigError;
-use crate::text_file::read_text;
 
 /// A node's settings before validation. Every field is optional at this stage.
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
