@@ -28,14 +28,16 @@ pub mod backup;
 #[cfg(feature = "client")]
 mod client;
 mod deadline;
-pub mod diagnosis;
+mod diagnosis;
 pub mod events;
+#[doc(hidden)]
+pub mod internal;
 pub mod links;
 #[cfg(feature = "logging")]
 pub mod logging;
 pub mod metrics;
 pub mod origin;
-pub mod overview;
+mod overview;
 mod refusal;
 mod routes;
 mod server;
@@ -49,8 +51,6 @@ pub use application::{Application, ShardChange};
 #[cfg(feature = "client")]
 pub use client::{Client, ClientError};
 pub use deadline::deadline_of;
-#[doc(hidden)]
-pub use quicraft_identity::internal::approximately;
 pub use refusal::Refusal;
 pub use server::{ServeError, Server};
 pub use task::{StoppedApplication, Task, TaskError};

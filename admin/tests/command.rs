@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use quicraft_admin::diagnosis::DiagnosedOverview;
+use quicraft_admin::internal::diagnosis::DiagnosedOverview;
 
 /// An overview with every label that this version knows, and with some that it does not know.
 const OVERVIEW: &str = include_str!("recorded/overview.json");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quicraft_transport::TransportConfig;
-use quicraft_transport::limits::SNAPSHOT_CHUNK_BYTES;
+use quicraft_transport::internal::limits::SNAPSHOT_CHUNK_BYTES;
 use quicraft_transport::link::CallLane;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};

@@ -19,7 +19,8 @@ use quicraft::manager::{
     ClusterSpec, Group, Meta, NewGroup, NodeRecord, RaftManager, RaftManagerConfig, RequestOptions,
     ShardFamily, StoredGroup, group_factory, raft_config,
 };
-use quicraft::transport::openraft_010::{LargeValue, RaftTiming};
+use quicraft::transport::internal::LargeValue;
+use quicraft::transport::openraft_010::RaftTiming;
 use quicraft::transport::{Incarnation, Transport, TransportConfig};
 use quicraft::{Node, Shards, StateMachine};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};

@@ -3,10 +3,8 @@
 //! This crate re-exports `quicraft-identity`, which has everything that a running node needs. An
 //! application that only loads certificates can depend on that crate alone. This crate adds:
 //!
-//! - [`Authority`], which issues certificates and CRLs for tests and small clusters. With a
-//!   [`NodeRequest`], the private key never leaves its node.
-//! - [`CertificateFacts`] and [`CrlFacts`], which describe certificates and CRLs for display.
-//! - [`StagedFiles`], which writes files so that a crash never leaves one partially written.
+//! - [`Authority`], which issues certificates and CRLs for tests and small clusters.
+//! - [`IssuedNode`], which holds the certificate and the key that an authority has issued.
 //!
 //! The `quicraft-certs` command makes these features available to operators.
 //!
@@ -55,11 +53,19 @@ mod pem_text;
 mod staged;
 
 pub use authority::{
-    Authority, AuthorityError, AuthorityOptions, CertificateRequest, CrlOptions, IssueOptions,
-    IssuedNode, NodeCertificate, NodeRequest, Revocation,
+    Authority, AuthorityError, CertificateRequest, IssueOptions, IssuedNode, NodeCertificate,
 };
-pub use facts::{AuthorityFacts, CertificateFacts, CrlFacts, is_crl_of};
-pub use pem_text::pem_text;
 #[doc(inline)]
 pub use quicraft_identity::*;
-pub use staged::{Audience, Overwrite, StagedFiles, WriteError};
+pub use staged::WriteError;
+
+/// Items that the `quicraft-certs` command and the tests need. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use quicraft_identity::internal::*;
+
+    pub use crate::authority::{AuthorityOptions, CrlOptions, NodeRequest, Revocation};
+    pub use crate::facts::{AuthorityFacts, CertificateFacts, CrlFacts, is_crl_of};
+    pub use crate::pem_text::pem_text;
+    pub use crate::staged::{Audience, Overwrite, StagedFiles};
+}

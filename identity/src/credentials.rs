@@ -99,8 +99,7 @@ impl Credentials {
     /// This blocks for a few milliseconds while it reads the files and verifies signatures.
     ///
     /// Loading fails if a CRL is overdue by more than the grace period, because the node would
-    /// refuse every peer. A CRL that is overdue by less is accepted, and [`Trust::crl_staleness`]
-    /// reports it.
+    /// refuse every peer. A CRL that is overdue by less is accepted.
     ///
     /// # Errors
     ///

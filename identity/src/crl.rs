@@ -159,9 +159,9 @@ pub const CRL_NOTICE: Duration = Duration::from_secs(12 * 60 * 60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CrlStage {
-    /// The time until the CRL is due for an update is longer than [`CRL_NOTICE`].
+    /// The time until the CRL is due for an update is longer than 12 hours.
     Fresh,
-    /// The CRL is due for an update within [`CRL_NOTICE`].
+    /// The CRL is due for an update within 12 hours.
     Near,
     /// The CRL is overdue for an update, but new handshakes still succeed during the grace period.
     Stale,

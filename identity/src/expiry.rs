@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::Credentials;
 
 /// The maximum length of the warning period before an expiry: 90 days.
-pub const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+const EXPIRY_NOTICE_MAX: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// A part of a node's credentials that has a validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,8 +52,8 @@ pub struct Expiry {
     pub at: u64,
     /// The time from which an operator should be warned, as a Unix timestamp.
     ///
-    /// Warnings cover the last quarter of the validity period, up to [`EXPIRY_NOTICE_MAX`]. A
-    /// renewal that happens [when it is due](Credentials::renewal_due) therefore causes no warning.
+    /// Warnings cover the last quarter of the validity period, up to 90 days. A renewal that
+    /// happens [when it is due](Credentials::renewal_due) therefore causes no warning.
     pub warns_from: u64,
 }
 

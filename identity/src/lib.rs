@@ -17,14 +17,13 @@
 //!
 //! - [`NodeId`], [`ClusterName`] and [`NodeIdentity`] identify a node.
 //! - [`check()`] validates a certificate at either end of a connection, and returns a
-//!   [`CertificateRefusal`] on failure. [`recheck()`] does the same for established links.
+//!   [`CertificateRefusal`] on failure.
 //! - [`Trust`] holds the trusted CAs and their CRLs, and [`Credentials`] adds the node's own
 //!   certificate and key. Both are validated when they are loaded.
 //! - [`CredentialStore`] holds the current credentials and replaces them without a restart.
 //! - [`client_config`] and [`server_config`] configure mutually authenticated TLS 1.3 without
 //!   session resumption.
 //! - [`PeerCertificate`] describes a peer's certificate after the handshake.
-//! - [`read_pem`] parses PEM data in any common text encoding and layout.
 //!
 //! ```no_run
 //! use quicraft_identity::{CredentialFiles, CredentialStore, Credentials, client_config};
@@ -68,39 +67,39 @@ mod store;
 mod tls;
 mod trust;
 
-pub use check::{MAX_PRESENTED, PeerRole, check, recheck};
+pub use check::{PeerRole, check};
 pub use clock::WallClock;
 pub use cluster::{ClusterName, InvalidClusterName};
 pub use credential_error::CredentialError;
-pub use credential_files::{CredentialFiles, FileStamp, read_private_key, read_public};
-pub use credentials::{CredentialPem, CredentialSettings, Credentials, private_key_hash};
-pub use crl::{CRL_NOTICE, CrlDue, CrlStage, CrlStaleness, CrlSummary};
-pub use expiry::{CredentialPart, EXPIRY_NOTICE_MAX, Expiry};
+pub use credential_files::{CredentialFiles, FileStamp};
+pub use credentials::{CredentialPem, CredentialSettings, Credentials};
+pub use crl::{CrlDue, CrlStage};
+pub use expiry::{CredentialPart, Expiry};
 pub use identity::{InvalidUri, NodeIdentity};
 pub use node_id::{InvalidNodeId, NodeId};
 pub use peer::PeerCertificate;
-pub use pem_reader::{InvalidPem, read_pem};
 pub use refusal::{CertificateRefusal, Usage};
 pub use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 pub use serial::{InvalidSerial, Serial};
 pub use store::{CredentialStore, ReplaceError};
-pub use tls::{
-    ALPN, RefusalNote, TlsError, client_config, client_config_noting, server_config,
-    server_config_noting, server_name,
-};
+pub use tls::{TlsError, client_config, server_config, server_name};
 pub use trust::{AuthorityFault, InvalidTrust, Trust, TrustLimits};
 
 /// Helpers shared with Quicraft's other crates. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::check::{MAX_PRESENTED, recheck};
     pub use crate::clock::{after, approximately, from_timestamp};
-    pub use crate::credential_files::read_certificates;
+    pub use crate::credential_files::{read_certificates, read_private_key, read_public};
+    pub use crate::credentials::private_key_hash;
+    pub use crate::crl::{CRL_NOTICE, CrlStaleness, CrlSummary};
     pub use crate::crypto::sha256;
     pub use crate::der::{InvalidDer, parse_der, validity};
     pub use crate::log_limit::LogLimit;
-    pub use crate::pem_reader::is_encrypted;
+    pub use crate::pem_reader::{InvalidPem, is_encrypted, read_pem};
     pub use crate::private_files::{
         create_private, create_private_all, ignore_all_in, ignore_in_git, sync_parent,
     };
     pub use crate::refusal::malformed;
+    pub use crate::tls::{ALPN, RefusalNote, client_config_noting, server_config_noting};
 }

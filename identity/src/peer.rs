@@ -38,6 +38,7 @@ impl PeerCertificate {
     /// Returns a [`CertificateRefusal`] if the chain is empty, or if its first certificate is
     /// malformed or has no valid node identity. This cannot happen for a chain that
     /// [`check`](crate::check()) accepted.
+    #[doc(hidden)]
     pub fn from_chain(chain: &[CertificateDer<'_>]) -> Result<Self, CertificateRefusal> {
         let der = chain.first().ok_or(CertificateRefusal::NoCertificate)?;
         let certificate = EndEntityCert::try_from(der)?;
@@ -96,6 +97,7 @@ impl PeerCertificate {
     /// Returns the last second in which the entire presented chain is valid, as a Unix timestamp.
     ///
     /// This is never later than [`PeerCertificate::not_after`]. The trusted CA may expire earlier.
+    #[doc(hidden)]
     pub const fn valid_until(&self) -> u64 {
         self.valid_until.as_secs()
     }
@@ -140,7 +142,7 @@ impl PeerCertificate {
         &self.chain
     }
 
-    /// Validates the chain again. See [`recheck`](crate::recheck()).
+    /// Validates the chain again. See [`recheck`](crate::check::recheck()).
     ///
     /// # Errors
     ///

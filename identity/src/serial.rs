@@ -20,6 +20,7 @@ impl Serial {
     ///
     /// The bytes are big-endian, with a leading zero byte if the top bit is set. Leading zeros are
     /// stripped.
+    #[doc(hidden)]
     pub fn from_der(content: &[u8]) -> Self {
         let zeros = content.iter().take_while(|byte| **byte == 0).count();
         Self(content[zeros..].to_vec())

@@ -106,6 +106,7 @@ impl CredentialStore {
     /// Returns the error from the latest attempt to reload the credentials, or `None` if there was
     /// no error. After a failed reload, the node keeps working with its current credentials, but
     /// may be unable to restart.
+    #[doc(hidden)]
     pub fn reload_error(&self) -> Option<String> {
         self.reload_error.load().as_deref().cloned()
     }
@@ -124,8 +125,7 @@ impl CredentialStore {
 
     /// Returns a counter that starts at 1 and increases each time the credentials are replaced.
     ///
-    /// Established links should be revalidated whenever this value or
-    /// [`Trust::authorities_ended`](crate::Trust::authorities_ended) changes.
+    /// Established links should be revalidated whenever this value changes, or a CA expires.
     pub fn generation(&self) -> u64 {
         self.current.load().number
     }
@@ -135,6 +135,7 @@ impl CredentialStore {
     ///
     /// Use this to trigger revalidation of established links. The callback must return quickly and
     /// must not replace the credentials itself.
+    #[doc(hidden)]
     pub fn on_replace(&self, follower: impl Fn() -> bool + Send + Sync + 'static) {
         self.followers().push(Box::new(follower));
     }
@@ -164,6 +165,7 @@ impl CredentialStore {
     ///
     /// Returns `false` if a callback was already registered. Only one callback can be set for the
     /// lifetime of the store.
+    #[doc(hidden)]
     pub fn on_refusal(
         &self,
         observer: impl Fn(PeerRole, &CertificateRefusal) + Send + Sync + 'static,

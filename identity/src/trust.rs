@@ -172,6 +172,7 @@ impl Trust {
     }
 
     /// Returns the number of trusted CAs.
+    #[doc(hidden)]
     pub fn authorities(&self) -> usize {
         self.anchors.len()
     }
@@ -180,6 +181,7 @@ impl Trust {
     ///
     /// Validate established links again when this number changes. Watching the peers' certificates
     /// is not enough, because a certificate does not show when its CA expires.
+    #[doc(hidden)]
     pub fn authorities_ended(&self, now: UnixTime) -> usize {
         self.periods
             .iter()
@@ -199,16 +201,19 @@ impl Trust {
     }
 
     /// Returns the number of CRLs in use. Zero means that revocation is not checked.
+    #[doc(hidden)]
     pub fn crls(&self) -> usize {
         self.lists.len()
     }
 
     /// Returns a summary of each CRL in use, the newest first.
+    #[doc(hidden)]
     pub fn crl_summaries(&self) -> impl Iterator<Item = CrlSummary> {
         self.lists.iter().map(|list| list.summary)
     }
 
     /// Returns details of the most overdue CRL, or `None` if no CRL is overdue.
+    #[doc(hidden)]
     pub fn crl_staleness(&self, now: UnixTime) -> Option<CrlStaleness> {
         let due = self.crl_due(now)?;
         if due.stage < CrlStage::Stale {
@@ -224,6 +229,7 @@ impl Trust {
 
     /// Returns the Unix timestamp at which the first CRL is due for an update, or `None` if there
     /// are no CRLs.
+    #[doc(hidden)]
     pub fn crl_next_update(&self) -> Option<u64> {
         self.lists
             .iter()
@@ -233,6 +239,7 @@ impl Trust {
 
     /// Returns the expiry status of the CRL that is due for an update first, or `None` if there are
     /// no CRLs.
+    #[doc(hidden)]
     pub fn crl_due(&self, now: UnixTime) -> Option<CrlDue> {
         let first = self.lists.iter().min_by_key(|list| list.next_update)?;
         Some(first.due(self.limits.crl_grace, now))
@@ -428,6 +435,7 @@ pub enum InvalidTrust {
 
 impl InvalidTrust {
     /// Returns whether the error concerns the CRLs, rather than the CA bundle or the limits.
+    #[doc(hidden)]
     pub const fn is_of_crls(&self) -> bool {
         matches!(self, Self::NoCrl | Self::CrlPem { .. } | Self::Crl { .. })
     }

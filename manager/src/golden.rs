@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use openraft::LogId;
 use openraft::impls::leader_id_adv::LeaderId;
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::{
+use quicraft_transport::internal::{
     Codec as _, RaftCodec, ValueForm, decode_value, encode_value, written_form,
 };
 use serde::Serialize;
@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::GroupActed;
 use crate::cluster::inspection::broadcast::Act;
-use crate::data::change::{Changed, GroupProgress, JointChange, Transferred};
+use crate::data::change::{Changed, GroupGoal, GroupProgress, GroupStep, JointChange, Transferred};
 use crate::data::meta::{GroupRecord, NodeEntry};
 use crate::data::operations::{Intent, Operation, OperationCommand, Operations, Outcome, Stage};
 use crate::data::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
@@ -35,10 +35,10 @@ use crate::raft_config::{TimingWarning, UnsafeTiming};
 use crate::requests::control::{CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::requests::forward::Answer;
 use crate::{
-    CommandId, Comparison, FormationStage, GroupAction, GroupGoal, GroupName, GroupRefusal,
-    GroupRole, GroupSelection, GroupStatus, GroupStep, LinkStanding, Liveness, MetaCommand,
-    MetaRefusal, MetaReply, MetaState, NewGroup, NodeRecord, NodeStanding, ReleaseCommand,
-    ReleaseState, ReplicaDigest, SessionLimits, SessionTable,
+    CommandId, Comparison, FormationStage, GroupAction, GroupName, GroupRefusal, GroupRole,
+    GroupSelection, GroupStatus, LinkStanding, Liveness, MetaCommand, MetaRefusal, MetaReply,
+    MetaState, NewGroup, NodeRecord, NodeStanding, ReleaseCommand, ReleaseState, ReplicaDigest,
+    SessionLimits, SessionTable,
 };
 
 fn encoded<T: Serialize>(value: &T) -> Vec<u8> {

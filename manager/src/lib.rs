@@ -134,7 +134,8 @@ mod api;
 mod cluster;
 mod data;
 mod group;
-mod lock;
+#[doc(hidden)]
+pub mod internal;
 mod node;
 mod observation;
 mod plan;
@@ -146,21 +147,13 @@ mod golden;
 
 pub use data::{backup, health, operations, replication, zones};
 
-#[doc(hidden)]
-pub use api::manager::diagnostics::Diagnostics;
-#[doc(hidden)]
-pub use api::manager::inspector::{Inspector, Internals};
 pub use api::manager::{GroupFactory, GroupStopped, RaftManager, group_factory};
 pub use api::sessions::{
     ClientSession, CommandId, Delivery, Reservation, SessionLimits, SessionTable, StaleCommand,
 };
 #[cfg(feature = "log-store")]
-pub use api::state_copy::StateNotCopied;
-#[cfg(feature = "log-store")]
 pub use api::stored_group::{MetaTypes, StoredGroup};
-pub use cluster::{
-    ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupActed, GroupChange, NodeActed,
-};
+pub use cluster::{ChangeObserver, ChangeOptions, ChangeReport, ClusterSpec, GroupChange};
 pub use data::change::{ChangePoint, ChangeStep, GroupProgress, GroupRefusal, Transferred};
 pub use data::config::{InvalidConfig, RaftManagerConfig, Timing};
 pub use data::error::{
@@ -168,38 +161,26 @@ pub use data::error::{
 };
 pub use data::group_name::{GroupName, InvalidGroupName};
 pub use data::meta::{
-    ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode,
-    META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
-    NodeRecord, NodeStanding, ReleaseCommand, ReleaseState,
+    ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode, Meta,
+    MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry, NodeRecord, NodeStanding,
+    ReleaseCommand, ReleaseState,
 };
 pub use data::shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
-pub use data::shard_hash::shard_hash;
 pub use group::{
     ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus, PromptCommits,
     Queries,
 };
-#[doc(hidden)]
-pub use group::{NotServed, OutputRoom, QueryOutput};
 pub use node::leaders::LeaderMove;
 pub use node::many::GroupResult;
 pub use node::watch::{
-    ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FormationReport, FormationStage,
-    FormationState, GroupHealth, GroupReport, GroupView, HostFacts, LinkReport, LinkStanding,
-    Liveness, MemberView, NodeReport, NodeView, Problem, Reach,
+    ClusterStatus, Event, FollowerReport, FormationReport, FormationStage, FormationState,
+    GroupHealth, GroupReport, GroupView, HostFacts, LinkReport, LinkStanding, Liveness, MemberView,
+    NodeReport, NodeView, Problem, Reach,
 };
-pub use observation::clock::{ClockReading, ClusterClock, Stamper};
+pub use observation::clock::{ClockReading, ClusterClock};
 pub use observation::compare::{Comparison, ReplicaDigest};
 pub use observation::peers::{GroupVerdict, Voter, VoterState};
 #[cfg(feature = "log-store")]
 pub use quicraft_storage::{self as storage, log_store};
 pub use quicraft_transport::openraft_010::raft_config;
 pub use requests::forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
-#[doc(hidden)]
-pub use requests::trace;
-// The manager plans changes and assembles reports with these. Applications call `RaftManager` instead.
-#[doc(hidden)]
-pub use {
-    data::change::Changed, data::change::GroupGoal, data::change::GroupStep,
-    data::error::THIS_NODE_IS_STALE, data::error::handshake_advice, group::FollowerSample,
-    group::GroupSample, node::watch::assemble,
-};

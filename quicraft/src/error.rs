@@ -15,8 +15,9 @@ use quicraft_manager::health::LowDiskSpace;
 use quicraft_manager::recovery::RecoveryError;
 use quicraft_manager::{ClusterError, GroupName, InvalidConfig, NewFamilyError, RequestError};
 use quicraft_storage::StorageError;
-use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
-use quicraft_transport::redacted::escape;
+use quicraft_transport::internal::redacted::escape;
+use quicraft_transport::internal::{ValueForm, decode_value};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{IncarnationError, Redacted, StartError};
 use serde::de::DeserializeOwned;
 

@@ -88,8 +88,6 @@ pub mod testing;
 pub use context::Context;
 pub use durable::{Bookmark, DurableStateMachine};
 pub use error::{Error, ErrorKind};
-#[doc(hidden)]
-pub use node::Simulation;
 pub use node::{Member, Node, NodeBuilder, Topology};
 pub use queryable::Queryable;
 #[cfg(feature = "admin")]
@@ -113,6 +111,12 @@ pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {
     quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,
 };
+
+/// Items shared with Quicraft's simulations. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::node::Simulation;
+}
 
 /// A filter for `tracing-subscriber` that keeps Quicraft's and the application's own events at the
 /// level `info`. It drops the events of openraft and quinn, which report every retry and every step

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use quicraft_transport::Redacted;
-use quicraft_transport::large_buffer::LargeBuffer;
-use quicraft_transport::openraft_010::{CodecError, LargeValue};
+use quicraft_transport::internal::LargeValue;
+use quicraft_transport::internal::large_buffer::LargeBuffer;
+use quicraft_transport::openraft_010::CodecError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

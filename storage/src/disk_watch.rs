@@ -10,19 +10,19 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::copies::AllCopies;
-use crate::disk_space::device_of;
+use crate::disk_space::{DiskSpace, device_of};
 use crate::limits::{
     FILL_RATE_MAX, RESERVE_BYTES, RESERVE_INODES, SAVED_STATES_DIVISOR, SPACE_INTERVAL_MAX,
     SPACE_INTERVAL_MIN,
 };
-use crate::lock::lock;
 use crate::progress::Meters;
 use crate::restart::RestartChecks;
-use crate::{CopyProgress, CopyStage, DiskSpace, SnapshotErrors, Usage};
+use crate::{CopyProgress, CopyStage, SnapshotErrors, Usage};
 
 /// The default reserve of bytes is at most the size of the disk divided by this value.
 const RESERVE_BYTES_DIVISOR: u64 = 3;
@@ -129,6 +129,7 @@ impl DiskLevel {
     }
 
     /// Returns whether less than half of the reserve of bytes or of inodes is left.
+    #[doc(hidden)]
     pub fn is_almost_full(self) -> bool {
         self.free < self.reserve / 2
             || self
@@ -153,6 +154,7 @@ impl DiskLevel {
 
     /// Returns the free space that writes need. Refused writes resume only at an eighth above the
     /// reserve, so that they do not stop and start with every measurement.
+    #[doc(hidden)]
     pub const fn needed(self, is_low: bool) -> u64 {
         let margin = if is_low {
             self.reserve / RESUME_MARGIN_DIVISOR
@@ -219,6 +221,7 @@ impl DiskWatch {
 
     /// Creates a watch that gets the disk's space from `measure`, for example to apply a quota.
     /// `measure` may block. `path` is used only in messages and metrics.
+    #[doc(hidden)]
     pub fn measured_by(
         path: impl Into<PathBuf>,
         measure: impl Fn() -> io::Result<DiskSpace> + Send + Sync + 'static,
@@ -314,6 +317,7 @@ impl DiskWatch {
     ///
     /// The result is an estimate from the latest [update](Self::update). Copies that are running do
     /// not count as used space, because their files are deleted afterwards.
+    #[doc(hidden)]
     pub fn missing_for_copies(&self) -> BTreeMap<GroupId, u64> {
         let disk = self.snapshot_disk();
         let Some(mut level) = disk.level() else {
@@ -497,7 +501,7 @@ impl DiskWatch {
 
     async fn measure(&self) -> io::Result<DiskSpace> {
         let shared = Arc::clone(&self.0);
-        quicraft_transport::task::spawn_blocking(move || shared.space()).await?
+        quicraft_transport::internal::task::spawn_blocking(move || shared.space()).await?
     }
 
     /// Measures the free space, and returns how long the next measurement can wait. `reserve` is

@@ -59,14 +59,14 @@ mod disk;
 mod disk_space;
 mod disk_watch;
 mod error;
-pub mod limits;
-mod lock;
+#[doc(hidden)]
+pub mod internal;
+mod limits;
 pub mod log_store;
 mod machine;
 mod pacer;
 mod progress;
-#[doc(hidden)]
-pub mod restart;
+mod restart;
 mod runner;
 mod shield;
 mod short_work;
@@ -76,18 +76,11 @@ mod storage;
 mod usage;
 
 pub use copies::Copies;
-pub use disk_space::DiskSpace;
 pub use disk_watch::LogSizes;
 pub use disk_watch::{DiskLevel, DiskOperation, DiskWatch, SpaceClaim};
 pub use error::StorageError;
-#[doc(hidden)]
-pub use machine::ReadError;
 pub use machine::{Checkpoint, Digest, Digests, Durable, Machine, State, TakenDigest};
-#[doc(hidden)]
-pub use pacer::Pacer;
 pub use progress::{CopyProgress, CopyStage};
-#[doc(hidden)]
-pub use runner::SimulatedWork;
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
 pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::limits::PROGRESS_DELAY;
-use crate::lock::lock;
 
 /// A stage in the copy of a state. The stages are ordered as they occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

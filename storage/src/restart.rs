@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::GroupId;
-use quicraft_transport::descriptors::{is_exhausted, with_reserve};
+use quicraft_transport::internal::descriptors::{is_exhausted, with_reserve};
+use quicraft_transport::internal::lock;
 
-use crate::lock::lock;
 use crate::runner::catch_panic;
 
 /// A file that would keep the node from starting, or from opening one of its groups.

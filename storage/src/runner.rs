@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::task::message_of;
+use quicraft_transport::internal::task::message_of;
 use quicraft_transport::{GroupId, Redacted};
 use tokio::sync::Semaphore;
 
@@ -66,7 +66,7 @@ impl Runner {
     ) -> io::Result<T> {
         match self {
             Self::BlockingPool(_) => {
-                quicraft_transport::task::spawn_blocking(|| catch_panic(work)).await?
+                quicraft_transport::internal::task::spawn_blocking(|| catch_panic(work)).await?
             }
             Self::Simulated(delay) => {
                 delay(SimulatedWork::Sync).await;

@@ -11,14 +11,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::{io, mem};
 
-use quicraft_transport::batch;
-use quicraft_transport::task::{detach, spawn_blocking};
+use quicraft_transport::internal::task::{detach, spawn_blocking};
+use quicraft_transport::internal::{batch, lock};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::limits::SHORT_WORK_MAX;
-use crate::lock::lock;
 use crate::shield::shield;
 
 type Job = Box<dyn FnOnce(&Wakeups) + Send>;

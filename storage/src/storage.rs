@@ -12,7 +12,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
-use quicraft_transport::folder_lock::FolderLock;
+use quicraft_transport::internal::folder_lock::FolderLock;
 use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 
 use crate::disk::{Anchor, Disk, create_directory};
@@ -173,6 +173,7 @@ impl Storage {
     /// # Cancel safety
     ///
     /// If the future is dropped, either the whole snapshot is stored or none of it.
+    #[doc(hidden)]
     pub async fn store_snapshot<C>(
         &self,
         id: GroupId,

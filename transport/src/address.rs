@@ -140,10 +140,10 @@ impl fmt::Display for PeerAddress {
 pub trait Resolver: Send + Sync + 'static {
     /// Returns all socket addresses for `address`, most preferred first. A dial alternates between
     /// address families, starting with IPv6, and tries at most
-    /// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) addresses.
+    /// `DIAL_TARGETS_MAX` addresses.
     ///
     /// The transport calls this for every dial, from a separate task. If the lookup takes longer than
-    /// [`RESOLVE_LIMIT`](crate::limits::RESOLVE_LIMIT), later dials wait for it instead of starting another.
+    /// `RESOLVE_LIMIT`, later dials wait for it instead of starting another.
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
@@ -151,7 +151,7 @@ pub trait Resolver: Send + Sync + 'static {
 /// addresses that have no interface, because no response from such an address would be recognized.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
-pub struct SystemResolver;
+pub(crate) struct SystemResolver;
 
 impl Resolver for SystemResolver {
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
@@ -176,6 +176,11 @@ fn dialable(mut found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
     }
     found.retain(|address| !lacks_interface(address));
     Ok(found)
+}
+
+/// Returns the same value for an IPv4 address and for its mapped form on a dual-stack socket.
+pub const fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 /// Returns at most `limit` of the resolved addresses, in the order in which to dial them. IPv6 and

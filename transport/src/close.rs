@@ -142,7 +142,7 @@ impl fmt::Display for CloseCode {
 /// clauses).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum StreamCode {
+pub(crate) enum StreamCode {
     /// The caller dropped the call, or the receiver no longer needs the stream.
     Cancelled,
     /// The stream carried a frame or a body that the protocol does not allow there.

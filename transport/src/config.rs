@@ -151,10 +151,6 @@ pub struct TransportConfig {
     /// `quicraft-bench heartbeats`). However, on a busy node a read still waits for one window on
     /// each side, and 10 ms is long compared with a round trip inside a data centre.
     pub heartbeat_window: Duration,
-    /// How long a snapshot transfer may wait for the receiver without progress before the transfer
-    /// is aborted (default 10 s, at most one day). Time spent waiting for a free transfer slot, or
-    /// for this node's own rate limit, does not count.
-    pub snapshot_stall_limit: Duration,
     /// The rate limit for outgoing snapshots in bytes per second, across all links. The default of
     /// 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
@@ -162,13 +158,9 @@ pub struct TransportConfig {
     /// snapshots wait for their turn.
     ///
     /// A slow installation does not block other snapshots. If the receiver has all the data and is
-    /// still installing it after half of `snapshot_stall_limit`, that snapshot stops counting
+    /// still installing it after 5 s, that snapshot stops counting
     /// towards this limit.
     pub snapshots_sent_max: usize,
-    /// The size in bytes to request for each of the socket's send and receive buffers (default 4
-    /// MiB). If the kernel grants less, the transport raises
-    /// [`Event::SocketBufferSmall`](crate::Event::SocketBufferSmall).
-    pub socket_buffer_bytes: usize,
     /// The largest datagram that this node accepts, in bytes (default 8,952, which fits a jumbo
     /// frame). This is also the upper bound for path MTU discovery, which selects a smaller size on
     /// paths with a smaller MTU.
@@ -228,10 +220,8 @@ impl Default for TransportConfig {
             replicated_entry_bytes_max: limits::REPLICATED_ENTRY_BYTES_MAX,
             append_stall_limit: Duration::from_secs(5),
             heartbeat_window: Duration::from_millis(2),
-            snapshot_stall_limit: Duration::from_secs(10),
             snapshot_bytes_per_second: 0,
             snapshots_sent_max: limits::SNAPSHOTS_SENT_MAX,
-            socket_buffer_bytes: limits::SOCKET_BUFFER_BYTES,
             datagram_bytes_max: 8_952,
             segmentation_offload: true,
             cluster_uid: 0,
@@ -299,7 +289,6 @@ impl TransportConfig {
             ("keep_alive", self.keep_alive),
             ("initial_rtt", self.initial_rtt),
             ("append_stall_limit", self.append_stall_limit),
-            ("snapshot_stall_limit", self.snapshot_stall_limit),
         ];
         for (name, value) in waits {
             Setting(name, value)
@@ -427,7 +416,7 @@ mod tests {
     #[test]
     fn durations_longer_than_a_day_are_rejected() {
         type Set = fn(&mut TransportConfig, Duration);
-        let waits: [(&str, Set); 8] = [
+        let waits: [(&str, Set); 7] = [
             ("dial_backoff_max", |c, wait| c.dial_backoff_max = wait),
             ("dial_limit", |c, wait| c.dial_limit = wait),
             ("dial_grace", |c, wait| c.dial_grace = wait),
@@ -437,9 +426,6 @@ mod tests {
             ("keep_alive", |c, wait| c.keep_alive = wait),
             ("initial_rtt", |c, wait| c.initial_rtt = wait),
             ("append_stall_limit", |c, wait| c.append_stall_limit = wait),
-            ("snapshot_stall_limit", |c, wait| {
-                c.snapshot_stall_limit = wait;
-            }),
         ];
         for (name, set) in waits {
             let refused = |wait| {

@@ -14,6 +14,7 @@ use quinn::{AsyncUdpSocket, Runtime};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use crate::address::{Resolver, SystemResolver};
 use crate::config::{InvalidSetting, TransportConfig};
 use crate::connection_state::ConnectionEvent;
 use crate::frame::Versions;
@@ -27,7 +28,7 @@ use crate::link::{
     LocalNode, NodeSetup, accept_loop, certificate_loop, dial, roster_loop, shut_down, start_ageing,
 };
 use crate::task::TaskOwner;
-use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
+use crate::{Incarnation, Roster, TransportHandle};
 
 /// An error from starting a transport. After this error, no socket is left bound and no task is
 /// left running.
@@ -83,7 +84,7 @@ pub struct ShutdownReport {
     /// The number of links that were closed.
     pub links_closed: usize,
     /// Whether the socket was closed and all background tasks ended before the timeout. The timeout
-    /// is the limit that was passed to `shutdown` or [`TASKS_END_LIMIT`], whichever is longer.
+    /// is the limit that was passed to `shutdown` or 2 s, whichever is longer.
     pub tasks_ended: bool,
 }
 
@@ -94,7 +95,7 @@ enum SocketChoice {
 }
 
 impl SocketChoice {
-    fn open(self, config: &TransportConfig) -> Result<OpenedSocket, StartError> {
+    fn open(self) -> Result<OpenedSocket, StartError> {
         let socket = match self {
             Self::Abstract(socket, runtime) => {
                 return Ok(OpenedSocket {
@@ -108,7 +109,7 @@ impl SocketChoice {
                 socket::bind(address).map_err(|source| StartError::Bind { address, source })?
             }
         };
-        socket::open(socket, config).map_err(StartError::Socket)
+        socket::open(socket).map_err(StartError::Socket)
     }
 }
 
@@ -157,7 +158,8 @@ impl TransportBuilder {
         self
     }
 
-    /// Sets the resolver for peer addresses. Defaults to [`SystemResolver`].
+    /// Sets the resolver for peer addresses. Defaults to the system's resolver.
+    #[doc(hidden)]
     pub fn resolver(mut self, resolver: Arc<dyn Resolver>) -> Self {
         self.resolver = resolver;
         self
@@ -243,7 +245,7 @@ impl TransportBuilder {
         let is_custom = matches!(self.socket, SocketChoice::Abstract(..));
 
         let entered = runtime.enter();
-        let opened = self.socket.open(&self.config)?;
+        let opened = self.socket.open()?;
         let tasks = TaskTracker::new();
         let appended = Arc::default();
         let task_owner = TaskOwner::new(runtime.clone());
@@ -359,7 +361,7 @@ impl Transport {
     /// use the data directory, even in the same process.
     ///
     /// If peers or tasks are slow to finish, the shutdown can exceed `limit` by at most
-    /// [`LAST_PACKETS_LIMIT`](crate::limits::LAST_PACKETS_LIMIT) plus [`TASKS_END_LIMIT`].
+    /// 4 s.
     ///
     /// # Cancel safety
     ///
@@ -419,7 +421,7 @@ impl TransportHandle {
     /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind(&self, socket: UdpSocket) -> Result<(), StartError> {
         let entered = self.local.runtime.enter();
-        let opened = SocketChoice::Std(socket).open(&self.local.config)?;
+        let opened = SocketChoice::Std(socket).open()?;
         drop(entered);
 
         if let Some(event) = opened.buffer_warning {
@@ -433,6 +435,7 @@ impl TransportHandle {
     /// # Errors
     ///
     /// Returns [`StartError`] on failure. The previous socket stays in use.
+    #[doc(hidden)]
     pub fn rebind_abstract(&self, socket: Arc<dyn AsyncUdpSocket>) -> Result<(), StartError> {
         let capped = Arc::new(CappedSocket::new(
             socket,

@@ -95,6 +95,7 @@ impl TransportHandle {
     ///
     /// The required version never falls, and never exceeds the highest version that this node
     /// supports. It is not stored, so call this again after each start.
+    #[doc(hidden)]
     pub fn require_version(&self, version: u16) {
         self.local.require_version(version);
     }
@@ -152,6 +153,7 @@ impl TransportHandle {
     /// Returns the first background task of this node that has panicked, if any has. The task is not started
     /// again, so restart the node. This includes the tasks of Quicraft's group manager, whose health report
     /// shows the failure.
+    #[doc(hidden)]
     pub fn failed_task(&self) -> Option<&TaskFailure> {
         self.local.task_owner.failure()
     }
@@ -254,8 +256,8 @@ impl TransportHandle {
         self.local.peer(node)
     }
 
-    /// Subscribes to future events. A subscriber that falls more than [`EVENTS_KEPT_MAX`] events
-    /// behind loses the oldest events.
+    /// Subscribes to future events. A subscriber that falls more than 1,024 events behind loses the
+    /// oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         const { assert!(EVENTS_KEPT_MAX > 0) };
         self.local.events.subscribe()
@@ -294,6 +296,7 @@ impl TransportHandle {
     ///
     /// The value is set whenever a peer with a valid certificate dials this node by its node ID,
     /// but sends a different cluster ID. That peer is refused with `WRONG_CLUSTER`.
+    #[doc(hidden)]
     pub fn expected_by(&self) -> watch::Receiver<Option<u128>> {
         self.local.expected_by.cluster.subscribe()
     }
@@ -301,6 +304,7 @@ impl TransportHandle {
     /// Returns the nodes of the cluster `cluster_uid` that have dialled this node as one of their
     /// members since it started. See [`expected_by`](Self::expected_by). At most 16 nodes are
     /// remembered.
+    #[doc(hidden)]
     pub fn expected_by_nodes(&self, cluster_uid: u128) -> Vec<NodeId> {
         self.local.expected_by.nodes_of(cluster_uid)
     }
@@ -322,6 +326,7 @@ impl TransportHandle {
     /// Fails in the same cases as [`Incarnation::set_cluster_uid`].
     ///
     /// [`Incarnation::set_cluster_uid`]: crate::Incarnation::set_cluster_uid
+    #[doc(hidden)]
     pub fn set_cluster_uid(&self, uid: u128) -> Result<(), IncarnationError> {
         lock(&self.local.incarnation).set_cluster_uid(uid)
     }
@@ -406,6 +411,7 @@ impl TransportHandle {
     /// unaffected.
     ///
     /// [`DRAIN_LIMIT`]: crate::limits::DRAIN_LIMIT
+    #[doc(hidden)]
     pub fn renew_link(&self, node: NodeId) {
         if let Some(peer) = self.local.known_peer(node) {
             peer.feed(ConnectionEvent::Renew);

@@ -86,7 +86,7 @@
 //! | [`openraft_010::RaftFactory`], [`openraft_010::serve`] | Send and handle a Raft group's RPCs |
 //! | [`service::Service`], [`link::Peer::call`] | Handle and send application RPCs on the same link |
 //! | [`Transport::status`](TransportHandle::status), [`Event`] | Report the state of each link and changes to it |
-//! | [`TransportConfig`], [`limits`] | Define the settings and the fixed limits |
+//! | [`TransportConfig`] | Defines the settings |
 //!
 //! # Application RPCs
 //!
@@ -175,35 +175,28 @@
 //! refuses a node without one (`CODEC_MISMATCH`).
 
 mod address;
-#[doc(hidden)]
-pub mod admission;
-#[doc(hidden)]
-pub mod batch;
-#[doc(hidden)]
-pub mod chance;
+mod admission;
+mod batch;
+mod chance;
 pub mod close;
 mod config;
-#[doc(hidden)]
-pub mod connection_state;
+mod connection_state;
 mod credential_files;
-#[doc(hidden)]
-pub mod descriptors;
+mod descriptors;
 mod endpoint;
 mod error;
 mod event;
-#[doc(hidden)]
-pub mod folder_lock;
-#[doc(hidden)]
-pub mod frame;
+mod folder_lock;
+mod frame;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
+mod fuzzing;
 mod group;
 mod handle;
 mod incarnation;
 #[doc(hidden)]
-pub mod large_buffer;
-pub mod limits;
+pub mod internal;
+mod large_buffer;
+mod limits;
 pub mod link;
 mod lock;
 pub mod openraft_010;
@@ -212,26 +205,24 @@ pub mod openraft_09;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 mod raft_common;
 mod raft_limits;
-#[doc(hidden)]
-pub mod redacted;
+mod redacted;
 mod refusal;
 mod roster;
 pub mod service;
-#[doc(hidden)]
-pub mod task;
+mod task;
 mod task_owner;
 
-pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
-#[doc(inline)]
-pub use admission::AuthenticatedNode;
+pub use address::{InvalidAddress, PeerAddress};
+pub use admission::{AuthenticatedNode, Standing};
 pub use config::{Congestion, InvalidSetting, TransportConfig};
 pub use credential_files::ReloadError;
 pub use endpoint::{ShutdownReport, StartError, Transport, TransportBuilder};
 pub use error::{CallError, LinkEnd, UnreachableReason};
 pub use event::{Event, SnapshotDirection};
+pub use frame::Lane;
 pub use group::{GroupId, TraceContext};
 pub use handle::{AlreadyRegistered, HandshakeStatus, Registration, TransportHandle};
-pub use incarnation::{Incarnation, IncarnationError, StoppedIncarnation};
+pub use incarnation::{Incarnation, IncarnationError};
 pub use link::{LinkState, LinkStatus, Peer, RestoreState};
 #[cfg(feature = "openraft-010")]
 pub use openraft;
@@ -240,11 +231,8 @@ pub use quicraft_certs as certs;
 #[cfg(not(feature = "issuing"))]
 pub use quicraft_identity as certs;
 pub use quicraft_identity::NodeId;
-#[doc(inline)]
 pub use redacted::Redacted;
 pub use refusal::{Refusal, RefusalCode};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
 pub use task_owner::TaskFailure;
-#[doc(inline)]
-pub use {admission::Standing, frame::Lane, frame::Versions};
 pub use {quinn, rustls};

@@ -4,9 +4,6 @@
 //! Configurable limits are in [`TransportConfig`](crate::TransportConfig), which takes its defaults
 //! from here. The others are either fixed by the protocol, or raising them would only hide a fault.
 //! Relationships between limits are checked at compile time.
-//!
-//! The API documentation lists only the limits that can affect an application. The others are
-//! documented in the source.
 
 use std::time::Duration;
 
@@ -18,25 +15,21 @@ const MIB: usize = 1024 * KIB;
 /// Maximum size of a frame body on the Append and Call lanes (8 MiB). Each node announces its limit
 /// in the handshake, and the smaller limit applies. A larger call fails with `CallError::TooLarge`,
 /// and a larger append request is sent in parts. A node that receives a larger body refuses it with `TooLarge`.
-#[doc(hidden)]
 pub const FRAME_BODY_BYTES_MAX: usize = 8 * MIB;
 
 /// Maximum size of a frame body on the Control lane (64 KiB). At 1 Gbit/s, a frame of this size
 /// delays later heartbeats by at most half a millisecond. Sending a larger body fails with
 /// `CallError::TooLarge`. A node that receives a larger body closes the link.
-#[doc(hidden)]
 pub const CONTROL_BODY_BYTES_MAX: usize = 64 * KIB;
 
 /// Maximum encoded size of a proposed log entry (4 MiB). This is half of the maximum frame size, so
 /// a proposed entry always fits in a frame. A log may still contain a larger entry. Such an entry
-/// is still replicated if it does not exceed [`REPLICATED_ENTRY_BYTES_MAX`].
-#[doc(hidden)]
+/// is still replicated if it does not exceed `REPLICATED_ENTRY_BYTES_MAX`.
 pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 
 /// The default for the size of the largest log entry that is replicated (64 MiB). A larger entry
 /// causes an `EntryTooLarge` event.
-#[doc(hidden)]
-pub const REPLICATED_ENTRY_BYTES_MAX: usize = 64 * MIB;
+pub(crate) const REPLICATED_ENTRY_BYTES_MAX: usize = 64 * MIB;
 
 /// The number of bytes by which an append request may exceed the limit for an entry. It covers the
 /// request's header, and the log ID and field names around a command.
@@ -50,79 +43,65 @@ pub(crate) const PART_BYTES: usize = 256 * KIB;
 
 /// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and
 /// future additions. A larger message closes the connection with `BAD_HELLO`.
-#[doc(hidden)]
-pub const HELLO_BYTES_MAX: usize = 4 * KIB;
+pub(crate) const HELLO_BYTES_MAX: usize = 4 * KIB;
 
 /// Maximum number of its earlier incarnations that a node lists in a handshake. Peers use the list
 /// to detect that the node was restored from a backup. Detection fails if the node has restarted
 /// more often than this without connecting to the peer. The list takes 384 bytes with its ages, so a
 /// handshake message still fits in one packet.
-#[doc(hidden)]
 pub const ANCESTORS_MAX: usize = 32;
 
 /// Interval at which a node that has links stores and announces its age (5 s). A peer recognises a copy
 /// of the node's disk after one interval, and remembers that across its own restart after two. Each
 /// interval costs the node one small file and two syncs, even if it is idle.
-#[doc(hidden)]
 pub const AGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum size in bytes of the text of a refusal or close. Longer texts are truncated.
-#[doc(hidden)]
 pub const REFUSAL_TEXT_BYTES_MAX: usize = 256;
 
 /// Maximum number of bytes that a frame reader requests from quinn in one read. This also bounds
 /// how far it reads ahead of the current frame.
-#[doc(hidden)]
-pub const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
+pub(crate) const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
 
 // --- Windows and byte budgets -------------------------------------------------------------------
 
 /// The part of a link's QUIC window that the initial budgets of all lanes share (32 MiB).
-#[doc(hidden)]
-pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
+pub(crate) const LINK_WINDOW_BYTES: usize = 32 * MIB;
 
 /// Maximum number of bytes by which the Append budget and the Snapshot budget each grow (16 MiB). A
 /// budget grows only on a path that needs it.
-#[doc(hidden)]
-pub const BUDGET_GROWTH_BYTES_MAX: usize = 16 * MIB;
+pub(crate) const BUDGET_GROWTH_BYTES_MAX: usize = 16 * MIB;
 
 /// The size of a link's QUIC receive window and send window, shared by all of its streams (64 MiB). It
 /// leaves room for both budgets to grow.
-#[doc(hidden)]
 pub const LINK_WINDOW_BYTES_MAX: usize = LINK_WINDOW_BYTES + 2 * BUDGET_GROWTH_BYTES_MAX;
 
 /// The size to which a budget grows, as a multiple of the congestion window. Data that follows a
 /// lost packet stays in the budget until the packet has been retransmitted, which takes two or
 /// three round trips.
-#[doc(hidden)]
-pub const BUDGET_CONGESTION_WINDOWS: usize = 4;
+pub(crate) const BUDGET_CONGESTION_WINDOWS: usize = 4;
 
 /// The minimum round-trip time at which budgets grow (10 ms). On a shorter path, the initial
 /// Snapshot budget already allows more than 3 Gbit/s.
-#[doc(hidden)]
-pub const BUDGET_GROWTH_RTT_MIN: Duration = Duration::from_millis(10);
+pub(crate) const BUDGET_GROWTH_RTT_MIN: Duration = Duration::from_millis(10);
 
 /// Minimum interval between two checks of whether an exhausted budget should grow. Each check takes
 /// quinn's connection lock, which quinn holds while sending.
-#[doc(hidden)]
-pub const BUDGET_GROWTH_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const BUDGET_GROWTH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum bytes of incomplete frames buffered for one link (64 MiB). If a peer exceeds the limit,
 /// the link is closed with `OVERLOADED`.
 ///
 /// The limit is above the sum of the budgets that hold frames, because a body that is larger than
 /// its lane's budget is still sent.
-#[doc(hidden)]
-pub const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
+pub(crate) const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
 
 /// The receive window of a single stream (16 MiB). It is smaller than the window of the whole link,
 /// so that one unread stream cannot use up the flow control credit that the other streams need.
-#[doc(hidden)]
-pub const STREAM_WINDOW_BYTES: usize = 16 * MIB;
+pub(crate) const STREAM_WINDOW_BYTES: usize = 16 * MIB;
 
 /// The receive window across all streams before the peer is authenticated (64 KiB).
-#[doc(hidden)]
-pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
+pub(crate) const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 
 /// The initial limit on the bytes of unacknowledged append requests on a link. At the limit, the
 /// Append lane stops taking requests from openraft until acknowledgements arrive. On a long, fast
@@ -130,20 +109,17 @@ pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 ///
 /// A single append stream may use all but 256 KiB of this amount. The remainder lets other groups
 /// keep replicating while one group's follower is unresponsive.
-#[doc(hidden)]
-pub const APPEND_BUDGET_BYTES: usize = 16 * MIB + 256 * KIB;
+pub(crate) const APPEND_BUDGET_BYTES: usize = 16 * MIB + 256 * KIB;
 
 /// Maximum total size in bytes of the calls in flight on a link. At the limit, a new call waits for
 /// room until its deadline.
-#[doc(hidden)]
-pub const CALL_BUDGET_BYTES: usize = 7 * MIB + 512 * KIB;
+pub(crate) const CALL_BUDGET_BYTES: usize = 7 * MIB + 512 * KIB;
 
 /// Maximum total size of the large calls in flight on a link (7 MiB). A call is large if it exceeds
 /// [`CALL_SHARED_BYTES_MAX`]. At the limit, further large calls wait, but small calls are not
 /// delayed. Without this limit, two maximum-size entries forwarded to a stalled group would block
 /// the calls of all groups.
-#[doc(hidden)]
-pub const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
+pub(crate) const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
 
 /// Maximum total size in bytes of the large replies in flight on a link. A reply is large if it
 /// exceeds `REPLY_FREE_BYTES_MAX`, and is in flight until the caller confirms receipt. At the
@@ -152,24 +128,20 @@ pub const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
 /// Replies have a separate budget, because a call counts against the call budget until its reply
 /// arrives. With a shared budget, each node's calls could block the replies that the other node is
 /// waiting for.
-#[doc(hidden)]
 pub const REPLY_BUDGET_BYTES: usize = 4 * MIB;
 
 /// The initial limit on the bytes of snapshot data on a link that have been sent but not yet stored
 /// by the receiver (4 MiB). On a long, fast path, the limit grows by up to
 /// [`BUDGET_GROWTH_BYTES_MAX`].
-#[doc(hidden)]
-pub const SNAPSHOT_BUDGET_BYTES: usize = 4 * MIB;
+pub(crate) const SNAPSHOT_BUDGET_BYTES: usize = 4 * MIB;
 
 /// The number of bytes of a link's flow control window that are reserved for the Control lane. That
 /// lane has no limit on bytes in flight, and is bounded by the size of its send queue instead.
-#[doc(hidden)]
-pub const CONTROL_RESERVE_BYTES: usize = 256 * KIB;
+pub(crate) const CONTROL_RESERVE_BYTES: usize = 256 * KIB;
 
 /// Maximum size in bytes of a reply that does not count against `REPLY_BUDGET_BYTES`. The number of
 /// such small replies is already bounded by the limit on calls in flight. A larger reply counts
 /// against that budget until the caller confirms receipt.
-#[doc(hidden)]
 pub const REPLY_FREE_BYTES_MAX: usize = 4 * KIB;
 
 // --- Waits --------------------------------------------------------------------------------------
@@ -183,14 +155,12 @@ pub const WAIT_MAX: Duration = Duration::from_secs(86_400);
 /// Maximum number of frames queued for sending on the Control lane. At the limit, a call fails
 /// immediately with `Unreachable { LaneFull }`. 16,384 holds a burst of one heartbeat each for
 /// 10,000 groups, with room for votes.
-#[doc(hidden)]
 pub const CONTROL_QUEUE_FRAMES_MAX: usize = 16_384;
 
 /// Maximum bytes of bodies queued for sending on the Control lane. At the limit, a call fails
 /// immediately with `LaneFull`. 4 MiB holds 64 maximum-size frames, or 10,000 heartbeats of 400
 /// bytes.
-#[doc(hidden)]
-pub const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
+pub(crate) const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
 
 /// Maximum number of calls that may be waiting for a response on a link's Control lane. At the
 /// limit, a call fails immediately with `LaneFull`. The limit also applies to the stream that small
@@ -198,41 +168,34 @@ pub const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
 ///
 /// The value is four times [`CONTROL_QUEUE_FRAMES_MAX`]. It must be a power of two, because the low
 /// bits of a call's ID hold the call's index in the table of pending calls.
-#[doc(hidden)]
-pub const CALLS_WAITING_MAX: usize = 65_536;
+pub(crate) const CALLS_WAITING_MAX: usize = 65_536;
 
 /// Maximum number of one peer's Control calls that may run concurrently. Further calls are refused
 /// with `Busy`.
-#[doc(hidden)]
-pub const CONTROL_HANDLERS_MAX: usize = 16_384;
+pub(crate) const CONTROL_HANDLERS_MAX: usize = 16_384;
 
 /// Maximum number of responses waiting for space in the Control queue. If a peer keeps sending
 /// requests without reading the responses, the link is closed with `OVERLOADED`.
-#[doc(hidden)]
-pub const CONTROL_ANSWERS_MAX: usize = 16_384;
+pub(crate) const CONTROL_ANSWERS_MAX: usize = 16_384;
 
 /// Maximum bytes of incoming calls and their responses waiting on the Control lane (16 MiB).
 /// Exceeding it closes the link with `OVERLOADED`.
-#[doc(hidden)]
-pub const CONTROL_ANSWER_BYTES_MAX: usize = 16 * MIB;
+pub(crate) const CONTROL_ANSWER_BYTES_MAX: usize = 16 * MIB;
 
 /// Maximum number of frames batched into one write on the Control lane, which is about 64 KiB of
 /// heartbeats.
-#[doc(hidden)]
-pub const CONTROL_WRITE_FRAMES_MAX: usize = 256;
+pub(crate) const CONTROL_WRITE_FRAMES_MAX: usize = 256;
 
 // --- Call lane ----------------------------------------------------------------------------------
 
 /// Maximum number of calls in flight, and therefore of streams, on a link's Call lane. At the
 /// limit, an outgoing call fails immediately with `LaneFull`. The same limit applies to incoming
 /// calls, which are refused with `Busy`.
-#[doc(hidden)]
 pub const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
 /// Maximum number of calls in flight for one group on a link's Call lane. At the limit, a call fails
 /// immediately with `LaneFull`, so an unresponsive group leaves a quarter of the lane to the others.
 /// Groups are hashed into 256 buckets, and groups in the same bucket share this limit.
-#[doc(hidden)]
 pub const GROUP_CALLS_MAX: usize = 768;
 
 /// Maximum size of a request that shares a stream with other calls (16 KiB). A larger request gets
@@ -243,35 +206,29 @@ pub const CALL_SHARED_BYTES_MAX: usize = 16 * KIB;
 /// Maximum number of frames queued on the shared Call stream, including those of cancelled calls.
 /// At the limit, a call fails immediately with `LaneFull`. It is twice the limit on calls in
 /// flight, so only a stalled stream reaches it.
-#[doc(hidden)]
-pub const CALL_QUEUE_FRAMES_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
+pub(crate) const CALL_QUEUE_FRAMES_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
 /// Maximum total size of the bodies queued on the stream that small calls share (16 MiB). This is
 /// enough for the maximum number of calls in flight, even if each has the largest body allowed on
 /// that stream. At the limit, a call fails immediately with `LaneFull`.
-#[doc(hidden)]
-pub const CALL_QUEUE_BYTES_MAX: usize = CALLS_IN_FLIGHT_MAX * CALL_SHARED_BYTES_MAX;
+pub(crate) const CALL_QUEUE_BYTES_MAX: usize = CALLS_IN_FLIGHT_MAX * CALL_SHARED_BYTES_MAX;
 
 /// Maximum number of frames batched into one write on the Call lane, which is about 64 KiB of small
 /// calls.
-#[doc(hidden)]
-pub const CALL_WRITE_FRAMES_MAX: usize = 256;
+pub(crate) const CALL_WRITE_FRAMES_MAX: usize = 256;
 
 /// Maximum number of incoming calls that have been read but whose responses have not been written.
 /// At the limit, no more calls are read, so a peer that does not read its responses stalls only
 /// itself. The value is twice the limit on running calls, which leaves room for an equal number of
 /// queued responses.
-#[doc(hidden)]
 pub const CALL_ANSWERS_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
 /// The timeout for a call that specifies no deadline (60 s). When it expires, the handler is
 /// cancelled.
-#[doc(hidden)]
-pub const CALL_DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
+pub(crate) const CALL_DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
 
 /// How long a caller has to confirm receipt of a large reply (60 s). Until then, the reply counts
 /// against `REPLY_BUDGET_BYTES`. On timeout, the stream is aborted.
-#[doc(hidden)]
 pub const REPLY_TAKEN_LIMIT: Duration = Duration::from_secs(60);
 
 /// Maximum number of idle streams kept for reuse by later calls. Additional streams are closed.
@@ -281,32 +238,31 @@ pub const CALL_STREAMS_IDLE_MAX: usize = 64;
 
 /// Maximum number of open append streams on a link, in each direction. At the limit, opening
 /// another fails immediately with `Unreachable { LaneFull }`.
-#[doc(hidden)]
-pub const APPEND_STREAMS_MAX: usize = 4_096;
+pub(crate) const APPEND_STREAMS_MAX: usize = 4_096;
 
 /// Maximum number of requests in flight on one append stream. 256 sustains 2,560 requests per
 /// second at a round-trip time of 100 ms. At the limit, the stream stops accepting requests.
-#[doc(hidden)]
 pub const SESSION_REQUESTS_MAX: usize = 256;
 
 /// Maximum bytes in flight on one append stream (16 MiB). This holds two maximum-size frames, so
 /// that one can be sent while the other is being processed. A smaller limit would halve the
 /// throughput of such frames at a round-trip time of 200 ms. At the limit, the stream stops
 /// accepting requests.
-#[doc(hidden)]
-pub const SESSION_BYTES_MAX: usize = 16 * MIB;
+pub(crate) const SESSION_BYTES_MAX: usize = 16 * MIB;
 
 /// How long a Raft append stream may be idle, with no request in flight, before its underlying QUIC
 /// stream is closed. For an append stream that the application creates, call
 /// [`AppendStreamSender::release_idle`](crate::link::AppendStreamSender::release_idle) to close the
 /// QUIC stream.
-#[doc(hidden)]
-pub const SESSION_IDLE: Duration = Duration::from_secs(10);
+#[cfg_attr(
+    not(any(feature = "openraft-010", feature = "openraft-09-network")),
+    allow(dead_code, reason = "only the Raft layers use this limit")
+)]
+pub(crate) const SESSION_IDLE: Duration = Duration::from_secs(10);
 
 /// Minimum interval between progress reports for a partly received request or snapshot. Half a
 /// second is far below any stall limit and adds negligible load.
-#[doc(hidden)]
-pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 // --- Snapshot lane ------------------------------------------------------------------------------
 
@@ -315,85 +271,69 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// If the receiver has all of a snapshot's data and is still installing it after half of the stall
 /// timeout, the transfer gives up its slot.
-#[doc(hidden)]
 pub const SNAPSHOT_STREAMS_MAX: usize = 4;
 
 /// The size in bytes of each write during a snapshot transfer. It equals the number of bytes that
 /// one progress report acknowledges. Writes are large because each write must wait for quinn's
 /// connection lock, which quinn holds while sending.
-#[doc(hidden)]
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * KIB;
 
 /// The size in bytes of each snapshot write when a snapshot rate limit is configured. Transfers
 /// take turns sending chunks of this size, so that a slow path does not receive large bursts.
-#[doc(hidden)]
-pub const SNAPSHOT_TURN_BYTES: usize = 64 * KIB;
+pub(crate) const SNAPSHOT_TURN_BYTES: usize = 64 * KIB;
 
 /// The number of bytes after which the receiver of a transfer reports progress.
-#[doc(hidden)]
-pub const SNAPSHOT_PROGRESS_BYTES: u64 = 256 * 1024;
+pub(crate) const SNAPSHOT_PROGRESS_BYTES: u64 = 256 * 1024;
 
 /// Maximum number of snapshots that a node sends concurrently across all links. As with
 /// [`SNAPSHOT_STREAMS_MAX`], a snapshot that is slow to install stops counting towards the limit.
-#[doc(hidden)]
-pub const SNAPSHOTS_SENT_MAX: usize = 8;
+pub(crate) const SNAPSHOTS_SENT_MAX: usize = 8;
 
 // --- Admission ----------------------------------------------------------------------------------
 
 /// The timeout for the TLS handshake. If a peer takes longer, its connection is dropped and no
 /// state is kept for it.
-#[doc(hidden)]
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(3);
 
 /// The timeout for each of `Hello`, `Welcome` and `Confirm`, after which the connection is closed
 /// with `HELLO_TIMEOUT`. A stream whose first frame header takes longer than this is aborted.
-#[doc(hidden)]
-pub const HELLO_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const HELLO_LIMIT: Duration = Duration::from_secs(2);
 
 /// Once this many unauthenticated handshakes are in progress, new peers must first validate their
 /// address with a QUIC Retry.
-#[doc(hidden)]
 pub const HANDSHAKES_SOFT_MAX: usize = 32;
 
 /// Maximum number of concurrent unauthenticated handshakes. Further attempts are ignored. See
 /// [`TransportConfig::handshakes_max`](crate::TransportConfig::handshakes_max) for the memory this
 /// can use.
-#[doc(hidden)]
 pub const HANDSHAKES_HARD_MAX: usize = 128;
 
 /// The number of handshake slots, out of [`HANDSHAKES_HARD_MAX`], that are reserved for known peers
 /// whose address has been validated. The value equals a node's limit on concurrent dials, so that a
 /// restarting cluster can reconnect even during a flood of connection attempts.
-#[doc(hidden)]
 pub const HANDSHAKES_RESERVED: usize = 32;
 
 /// Maximum number of concurrent unauthenticated handshakes from one validated source. Further
 /// attempts are refused.
-#[doc(hidden)]
 pub const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 
 /// Maximum number of connections that have presented a valid cluster certificate but whose `Hello`
 /// has not been checked yet. Further connections are closed with `OVERLOADED`.
-#[doc(hidden)]
 pub const HELLOS_PENDING_MAX: usize = 256;
 
 /// Maximum number of connections from one node whose `Hello` has not been checked yet. Further
 /// connections are closed with `OVERLOADED`. A correct node needs only a few: one for its current
 /// dial, and one for each recently abandoned dial.
-#[doc(hidden)]
 pub const HELLOS_PER_NODE_MAX: usize = 8;
 
 /// The lower bound of the timeout for a liveness probe. The timeout is 8 times the round-trip time,
 /// clamped between this value and [`PROBE_LIMIT_MAX`].
-#[doc(hidden)]
-pub const PROBE_LIMIT_MIN: Duration = Duration::from_secs(1);
+pub(crate) const PROBE_LIMIT_MIN: Duration = Duration::from_secs(1);
 /// The upper bound of the timeout for a liveness probe. See [`PROBE_LIMIT_MIN`].
-#[doc(hidden)]
-pub const PROBE_LIMIT_MAX: Duration = Duration::from_secs(3);
+pub(crate) const PROBE_LIMIT_MAX: Duration = Duration::from_secs(3);
 
 /// Minimum interval between probes of one connected peer, however many other processes claim its
 /// ID.
-#[doc(hidden)]
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a replaced connection may take to finish its calls. Any remaining calls are then
@@ -402,82 +342,70 @@ pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// The interval between expiry checks of the certificates on established links, so that a link is
 /// closed within a second of its certificate expiring.
-#[doc(hidden)]
-pub const CERTIFICATE_SWEEP: Duration = Duration::from_millis(500);
+pub(crate) const CERTIFICATE_SWEEP: Duration = Duration::from_millis(500);
 
 /// The interval between updates of the certificate gauges.
-#[doc(hidden)]
-pub const CERTIFICATE_METRICS_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const CERTIFICATE_METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The polling interval for credential files, so that a new CRL affects established links within a
 /// second of being written.
-#[doc(hidden)]
-pub const CREDENTIAL_FILES_POLL: Duration = Duration::from_millis(500);
+pub(crate) const CREDENTIAL_FILES_POLL: Duration = Duration::from_millis(500);
 
 /// The period within which links are renewed after the credentials change. Each link is renewed at
 /// a random time within it.
-#[doc(hidden)]
-pub const RENEWAL_SPREAD: Duration = Duration::from_secs(5);
+pub(crate) const RENEWAL_SPREAD: Duration = Duration::from_secs(5);
 
 /// How long to keep using a link after the peer announces with `Done` that it has finished using
 /// the link. This gives a replacement connection time to complete its handshake. The delay only has
 /// to allow for packet loss, because the peer sends `Done` at the same time as the replacement's
 /// last handshake message.
-#[doc(hidden)]
-pub const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
 
 /// Maximum number of draining connections to one peer. If the limit is exceeded, the oldest
 /// draining connection is closed.
-#[doc(hidden)]
 pub const DRAINING_MAX: usize = 4;
 
 /// Maximum number of nodes in the roster, excluding removed ones. Further entries are rejected.
-#[doc(hidden)]
-pub const PEERS_MAX: usize = 1_024;
+pub(crate) const PEERS_MAX: usize = 1_024;
 
 /// Maximum number of addresses for one peer.
 pub const ADDRESSES_MAX: usize = 16;
 
 /// Maximum number of socket addresses that one dial tries, across all of the peer's names.
-pub const DIAL_TARGETS_MAX: usize = 32;
+pub(crate) const DIAL_TARGETS_MAX: usize = 32;
 
 /// How long a dial waits for one name to be resolved. A slower lookup continues for up to a minute, and
 /// a later dial uses its result.
-pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long a link stops batching datagrams the first time that its
 /// [batched packets are lost](crate::Event::BatchesLost).
 pub(crate) const BATCH_PAUSE_MIN: Duration = Duration::from_secs(10);
 
 /// The delay before redialling a peer that sent a fatal close code.
-#[doc(hidden)]
-pub const PARKED_RETRY: Duration = Duration::from_secs(300);
+pub(crate) const PARKED_RETRY: Duration = Duration::from_secs(300);
 
 /// Maximum retry delay that a peer can request. The delay is limited because anyone on the network
 /// path can forge a close during the handshake.
-#[doc(hidden)]
 pub const FORGEABLE_RETRY: Duration = Duration::from_secs(30);
 
 /// The delay before redialling after a refusal that is not fatal, unless the peer requests another
 /// delay. It also applies to refused certificates, TLS alerts and QUIC transport errors, all of
 /// which an outdated address can cause.
-#[doc(hidden)]
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of events buffered for a slow subscriber. Older events are dropped, and the
 /// subscriber is told how many.
-pub const EVENTS_KEPT_MAX: usize = 1_024;
+pub(crate) const EVENTS_KEPT_MAX: usize = 1_024;
 
 /// Minimum interval between two QUIC stateless resets. After a restart, many peers may need a reset
 /// at the same time. With quinn's default of 20 ms, some of them would have to send a second packet
 /// to get their reset. A reset is smaller than the packet that triggered it, so it cannot be used
 /// for amplification.
-#[doc(hidden)]
-pub const RESET_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maximum number of streams that an authenticated peer may open, which is the sum of the lanes'
 /// limits.
-#[doc(hidden)]
 pub const STREAMS_MAX: usize = APPEND_STREAMS_MAX + CALLS_IN_FLIGHT_MAX + SNAPSHOT_STREAMS_MAX;
 
 /// The number of streams that a peer may have open on a new link. The limit grows on demand, up to
@@ -487,27 +415,25 @@ pub const STREAMS_MAX: usize = APPEND_STREAMS_MAX + CALLS_IN_FLIGHT_MAX + SNAPSH
 /// entries take 58 KiB on each side of each link, and 5,124 would take eight times as much. The
 /// limit is quadrupled whenever more than half of the allowed streams are open. A peer that opens
 /// thousands of streams in a burst therefore waits for two round trips, but only once per link.
-#[doc(hidden)]
-pub const STREAMS_GRANTED_FIRST: usize = 512;
+pub(crate) const STREAMS_GRANTED_FIRST: usize = 512;
 
 /// How long a shutdown waits for the final exchange of packets with its peers, so that an
 /// unresponsive peer cannot delay the shutdown indefinitely. The packets that close the links are
 /// sent immediately. On timeout, the socket is closed even though quinn still refers to it.
-pub const LAST_PACKETS_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const LAST_PACKETS_LIMIT: Duration = Duration::from_secs(2);
 
 /// Minimum time that a shutdown waits for stopped tasks to end, even if the shutdown was given a
 /// shorter timeout. If the tasks do not end in time, `ShutdownReport::tasks_ended` is `false`.
-pub const TASKS_END_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const TASKS_END_LIMIT: Duration = Duration::from_secs(2);
 
-/// The size in bytes requested for the socket's send and receive buffers.
-#[doc(hidden)]
-pub const SOCKET_BUFFER_BYTES: usize = 4 * MIB;
+/// The size in bytes requested for the socket's send and receive buffers. If the kernel grants less,
+/// the transport raises [`Event::SocketBufferSmall`](crate::Event::SocketBufferSmall).
+pub(crate) const SOCKET_BUFFER_BYTES: usize = 4 * MIB;
 
 /// Maximum size of a UDP payload in bytes. The combined size of all datagrams sent in one system
 /// call must not exceed this value. Otherwise the send fails, and quinn concludes that the path
 /// drops large packets.
-#[doc(hidden)]
-pub const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
+pub(crate) const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
 const _: () = {
     assert!(

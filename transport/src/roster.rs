@@ -171,6 +171,7 @@ impl Roster {
     /// # Errors
     ///
     /// Returns [`RosterError`] and leaves the roster unchanged if the update is rejected.
+    #[doc(hidden)]
     pub fn learn(&self, node: NodeId, addresses: Vec<PeerAddress>) -> Result<(), RosterError> {
         self.update(node, addresses, Listed::learn)
     }
@@ -183,6 +184,7 @@ impl Roster {
     /// # Errors
     ///
     /// Returns [`RosterError`] and leaves the roster unchanged if the update is rejected.
+    #[doc(hidden)]
     pub fn remember(&self, node: NodeId, addresses: Vec<PeerAddress>) -> Result<(), RosterError> {
         self.update(node, addresses, Listed::remember)
     }
@@ -295,6 +297,7 @@ impl Roster {
     /// Disconnects a node until it is resumed, for failure testing. Returns whether the node is in
     /// the roster.
     #[must_use = "an unknown node is not suspended"]
+    #[doc(hidden)]
     pub fn suspend(&self, node: NodeId) -> bool {
         self.with_listed(node, |listed| {
             let changed = !listed.suspended;

@@ -8,7 +8,8 @@ use tempfile::{NamedTempFile, TempPath};
 use tokio::fs::{self, File};
 use tokio::io::AsyncRead;
 
-use super::{FileError, Inspect, is_standard_stream};
+use super::{FileError, Inspect};
+use crate::backup::output::is_standard_stream;
 
 fn unusable(path: &Path, source: BackupError) -> FileError {
     FileError::Input {

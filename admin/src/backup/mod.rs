@@ -4,7 +4,7 @@
 #[cfg(feature = "client")]
 mod download;
 mod input;
-mod output;
+pub(crate) mod output;
 
 use std::borrow::Cow;
 use std::io;
@@ -16,13 +16,14 @@ use quicraft_manager::backup::{
 };
 use quicraft_transport::certs::WallClock;
 
-use crate::approximately;
+use quicraft_identity::internal::approximately;
 
 #[cfg(feature = "client")]
 pub use self::download::download;
 pub(crate) use self::input::Input;
 pub use self::input::verify;
 pub(crate) use self::output::Output;
+use self::output::is_standard_stream;
 
 /// A function that checks the application's snapshots in a backup. See
 /// [`verify`](quicraft_manager::backup::verify).
@@ -67,13 +68,6 @@ pub enum FileError {
         /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-}
-
-/// Returns whether `path` stands for standard input or standard output.
-pub fn is_standard_stream(path: &Path) -> bool {
-    ["-", "/dev/stdin", "/dev/stdout"]
-        .iter()
-        .any(|name| path.as_os_str() == *name)
 }
 
 /// Returns `stream` if `path` stands for it, and otherwise the path.

@@ -5,11 +5,11 @@ use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use quicraft_manager::backup::SyncingFile;
+use quicraft_manager::internal::SyncingFile;
 use tempfile::{NamedTempFile, TempPath};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
 
-use super::{FileError, is_standard_stream};
+use super::FileError;
 
 /// A backup that is being written. Dropping it removes the temporary file.
 pub(crate) struct Output {
@@ -99,4 +99,11 @@ fn create_part(path: &Path) -> io::Result<NamedTempFile> {
     let partial = NamedTempFile::from_parts(file, TempPath::try_from_path(part)?);
     partial.as_file().set_len(0)?;
     Ok(partial)
+}
+
+/// Returns whether `path` stands for standard input or standard output.
+pub fn is_standard_stream(path: &Path) -> bool {
+    ["-", "/dev/stdin", "/dev/stdout"]
+        .iter()
+        .any(|name| path.as_os_str() == *name)
 }

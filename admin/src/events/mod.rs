@@ -10,9 +10,10 @@ mod of_links;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quicraft_manager::RaftManager;
+use quicraft_transport::internal::lock;
 use serde::Serialize;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -27,7 +28,7 @@ pub use self::description::{Told, Weight};
 ///
 /// The history is large enough to show the failure of a node that led 64 groups. Each of those
 /// groups reports the loss of its leader, an election and a new leader.
-pub const EVENTS_KEPT_MAX: usize = 512;
+const EVENTS_KEPT_MAX: usize = 512;
 
 /// The history of recent events on a node's groups and links. May be cloned to obtain another
 /// handle to the same history. Recording stops when the last handle is dropped.
@@ -150,10 +151,6 @@ impl Kept {
             told,
         });
     }
-}
-
-fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Stores each event for which `describe` returns a description, until the channel closes.

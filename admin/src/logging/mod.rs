@@ -17,12 +17,13 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::panic::{self, PanicHookInfo};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 use std::{env, thread};
 
-use quicraft_transport::redacted::escape;
-use quicraft_transport::task::message_of;
+use quicraft_transport::internal::lock;
+use quicraft_transport::internal::redacted::escape;
+use quicraft_transport::internal::task::message_of;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -32,17 +33,17 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use self::journal::Prioritized;
 
 /// The number of lines that can wait to be written: 8,192.
-pub const QUEUED_LINES_MAX: usize = 8_192;
+const QUEUED_LINES_MAX: usize = 8_192;
 
 /// How long closing the log waits for the queued lines to be written: 1 s.
-pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread that writes the log. It is global, because a subcommand exits the process without dropping
 /// the [`Log`].
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 /// The log of this process, from [`start`]. Keep it until `main` returns. Dropping it ends the log, and
-/// waits up to [`FLUSH_TIMEOUT`] for the queued lines.
+/// waits up to 1 s for the queued lines.
 #[derive(Debug)]
 #[must_use = "the log ends when this value is dropped"]
 pub struct Log {
@@ -93,7 +94,7 @@ pub fn start(default_filter: &str) -> Log {
 
 fn install(default_filter: &str) -> NonBlocking {
     let (queue, writer) = start_writer(io::stderr(), QUEUED_LINES_MAX);
-    *writer_slot() = Some(writer);
+    *lock(&WRITER) = Some(writer);
     let chosen = env::var("RUST_LOG").unwrap_or_default();
     let filter = choose_filter(default_filter, &chosen).unwrap_or_else(|error| {
         push_line(&queue, format_args!("the log filter is invalid: {error}"));
@@ -111,7 +112,7 @@ fn install(default_filter: &str) -> NonBlocking {
         let queue = queue.clone();
         let previous = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            let has_ended = writer_slot().is_none();
+            let has_ended = lock(&WRITER).is_none();
             if has_ended {
                 previous(info);
             } else {
@@ -141,15 +142,9 @@ fn choose_filter(default_filter: &str, chosen: &str) -> Result<Targets, ParseErr
     Ok(default_filter.parse::<Targets>()?.with_targets(chosen))
 }
 
-fn writer_slot() -> MutexGuard<'static, Option<WorkerGuard>> {
-    WRITER.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Ends the log like dropping the [`Log`] does. This function is for Quicraft's other crates, and is not a
-/// stable API.
-#[doc(hidden)]
-pub fn finish() {
-    let writer = writer_slot().take();
+/// Ends the log like dropping the [`Log`] does.
+pub(crate) fn finish() {
+    let writer = lock(&WRITER).take();
     if let Some(writer) = writer {
         stop_writer(writer);
     }

@@ -7,7 +7,8 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use quicraft_manager::{Diagnostics, RaftManager};
+use quicraft_manager::RaftManager;
+use quicraft_manager::internal::Diagnostics;
 
 use super::context::{Context, SHORT_TIMEOUT};
 use crate::events::Events;

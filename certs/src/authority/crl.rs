@@ -51,7 +51,7 @@ impl Authority {
     ///
     /// # Errors
     ///
-    /// See [`Authority::crl_with`].
+    /// Returns an [`AuthorityError`] if the CRL cannot be signed.
     pub fn crl(&self, revoked: &[Serial]) -> Result<String, AuthorityError> {
         let now = self.clock.now();
         self.crl_with(revoked, now, after(now, CRL_LIFE))
@@ -63,6 +63,7 @@ impl Authority {
     /// # Errors
     ///
     /// See [`Authority::crl_of`].
+    #[doc(hidden)]
     pub fn crl_with(
         &self,
         revoked: &[Serial],
@@ -88,6 +89,7 @@ impl Authority {
     /// Returns [`AuthorityError::Dates`] if the dates are in the wrong order,
     /// [`AuthorityError::Date`] if a date is outside the years 0 to 9999, and
     /// [`AuthorityError::Crypto`] if the crypto provider fails.
+    #[doc(hidden)]
     pub fn crl_of(
         &self,
         revoked: &[Revocation],

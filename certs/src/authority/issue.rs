@@ -16,10 +16,9 @@ use super::{
     Authority, AuthorityError, CLOCK_SKEW, CertificateRequest, IssuedNode, NodeCertificate, before,
     dates, random_serial,
 };
+use crate::facts::CertificateFacts;
 use crate::internal::{after, malformed, parse_der};
-use crate::{
-    CertificateFacts, CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate,
-};
+use crate::{CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate};
 
 /// The default validity period of a node's certificate: 90 days. The period is short so that
 /// renewal becomes a routine task.
@@ -86,7 +85,7 @@ impl Authority {
 
     /// Renews a certificate that this authority issued. The new certificate has the same node ID
     /// and key as the old certificate. Its dates and additional DNS names come from `options`, and
-    /// it keeps the old certificate's [lifetime](CertificateFacts::lifetime) by default.
+    /// it keeps the old certificate's lifetime by default.
     ///
     /// This method does not check whether the old certificate has expired, is not valid yet or is
     /// revoked.

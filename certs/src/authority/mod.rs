@@ -17,10 +17,12 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-use crate::facts::CLOCK_SKEW;
+use crate::facts::{CLOCK_SKEW, CertificateFacts};
 use crate::internal::read_certificates;
-use crate::{CertificateFacts, ClusterName, WallClock, pem_text, read_pem, read_private_key};
+use crate::pem_text::pem_text;
+use crate::{ClusterName, WallClock};
 use own::{authority_params, expect_signed_by, malformed, read_key_pair, read_own};
+use quicraft_identity::internal::{read_pem, read_private_key};
 
 pub use crl::{CrlOptions, Revocation};
 pub use error::AuthorityError;
@@ -86,6 +88,7 @@ impl Authority {
     /// # Errors
     ///
     /// See [`Authority::new`].
+    #[doc(hidden)]
     pub fn with_clock(cluster: ClusterName, clock: WallClock) -> Result<Self, AuthorityError> {
         let options = AuthorityOptions {
             clock,
@@ -100,6 +103,7 @@ impl Authority {
     ///
     /// Returns [`AuthorityError::Dates`] or [`AuthorityError::Date`] if the expiry date is invalid,
     /// and [`AuthorityError::Crypto`] if the crypto provider fails.
+    #[doc(hidden)]
     pub fn with_options(
         cluster: ClusterName,
         options: AuthorityOptions,

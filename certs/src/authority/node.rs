@@ -8,9 +8,10 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use super::Authority;
+use crate::staged::{Audience, Overwrite, StagedFiles};
 use crate::{
-    Audience, CredentialError, CredentialFiles, CredentialPem, CredentialSettings, Credentials,
-    NodeIdentity, Overwrite, PeerCertificate, Serial, StagedFiles, WallClock, WriteError,
+    CredentialError, CredentialFiles, CredentialPem, CredentialSettings, Credentials, NodeIdentity,
+    PeerCertificate, Serial, WallClock, WriteError,
 };
 
 /// A newly issued node certificate, without its private key. If the certificate was issued from a

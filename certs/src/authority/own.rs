@@ -13,8 +13,10 @@ use x509_parser::prelude::X509Certificate;
 use zeroize::Zeroize;
 
 use super::{AuthorityError, CLOCK_SKEW, before, dates, random_serial};
+use crate::facts::CertificateFacts;
 use crate::internal::{after, is_encrypted, parse_der, sha256};
-use crate::{CertificateFacts, ClusterName, InvalidPem, Serial, read_pem};
+use crate::{ClusterName, Serial};
+use quicraft_identity::internal::{InvalidPem, read_pem};
 
 /// The default validity period of an authority: 10 years.
 ///

@@ -13,8 +13,9 @@ use zeroize::Zeroizing;
 use super::AuthorityError;
 use super::issue::node_params;
 use super::own::read_key_pair;
+use crate::NodeIdentity;
 use crate::internal::sha256;
-use crate::{NodeIdentity, read_pem};
+use quicraft_identity::internal::read_pem;
 
 /// A node's private key, together with a certificate signing request (CSR) for that key.
 ///

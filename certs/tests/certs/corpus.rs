@@ -155,6 +155,6 @@ fn write_identity_fuzz_corpus() {
     // Trailing data that is not a certificate is ignored when the path is built.
     let chain = [good.clone(), vec![0].into()];
     write("valid-garbage-behind".to_owned(), &chain, true);
-    let chain = vec![good; quicraft_certs::MAX_PRESENTED + 1];
+    let chain = vec![good; quicraft_certs::internal::MAX_PRESENTED + 1];
     write("invalid-too-many".to_owned(), &chain, false);
 }

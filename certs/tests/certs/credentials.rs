@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use quicraft_certs::internal::{CrlOptions, Revocation};
 use quicraft_certs::{
     Authority, AuthorityFault, CertificateRefusal as Refusal, ClusterName, CredentialError as Bad,
-    CredentialFiles, CredentialPem, CredentialSettings, Credentials, CrlOptions, InvalidTrust,
-    NodeId, PeerRole, Revocation, Serial, TrustLimits, Usage, WallClock,
+    CredentialFiles, CredentialPem, CredentialSettings, Credentials, InvalidTrust, NodeId,
+    PeerRole, Serial, TrustLimits, Usage, WallClock,
 };
 use rcgen::{
     ExtendedKeyUsagePurpose as Eku, GeneralSubtree, KeyPair, KeyUsagePurpose, NameConstraints,

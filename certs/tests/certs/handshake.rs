@@ -4,8 +4,9 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_certs::internal::ALPN;
 use quicraft_certs::{
-    ALPN, Authority, ClusterName, CredentialStore, NodeId, PeerCertificate, Serial, ServerName,
+    Authority, ClusterName, CredentialStore, NodeId, PeerCertificate, Serial, ServerName,
     WallClock, client_config, server_config, server_name,
 };
 use rustls::client::{ResolvesClientCert, Resumption, TicketRequest};

@@ -1,8 +1,7 @@
 //! Assertions that a chain is accepted, or refused for a specific reason, in both roles.
 
-use quicraft_certs::{
-    CertificateDer, CertificateRefusal as Refusal, PeerRole, Trust, check, recheck,
-};
+use quicraft_certs::internal::recheck;
+use quicraft_certs::{CertificateDer, CertificateRefusal as Refusal, PeerRole, Trust, check};
 use rcgen::CertificateParams;
 
 use crate::odd::*;

@@ -2,9 +2,9 @@
 //!
 //! `tests/tests/sim/wrong/certificates.rs` presents many more invalid certificates to a real node.
 
+use quicraft_certs::internal::{MAX_PRESENTED, recheck};
 use quicraft_certs::{
-    CertificateDer, CertificateRefusal as Refusal, MAX_PRESENTED, PeerCertificate, PeerRole,
-    TrustLimits, recheck,
+    CertificateDer, CertificateRefusal as Refusal, PeerCertificate, PeerRole, TrustLimits,
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose};
 

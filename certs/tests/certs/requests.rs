@@ -3,11 +3,14 @@
 
 use std::fs;
 
+use quicraft_certs::internal::{
+    AuthorityOptions, CertificateFacts, CrlFacts, CrlOptions, NodeRequest, Revocation, is_crl_of,
+    private_key_hash,
+};
 use quicraft_certs::{
-    Authority, AuthorityError, AuthorityOptions, CertificateDer, CertificateFacts,
-    CertificateRefusal, CertificateRequest, ClusterName, CredentialError, CredentialPem,
-    CredentialSettings, Credentials, CrlFacts, CrlOptions, IssueOptions, NodeId, NodeIdentity,
-    NodeRequest, Revocation, WallClock, is_crl_of, private_key_hash,
+    Authority, AuthorityError, CertificateDer, CertificateRefusal, CertificateRequest, ClusterName,
+    CredentialError, CredentialPem, CredentialSettings, Credentials, IssueOptions, NodeId,
+    NodeIdentity, WallClock,
 };
 use rustls_pki_types::CertificateRevocationListDer;
 use rustls_pki_types::pem::PemObject;

@@ -1,8 +1,9 @@
 //! Tests for CRLs: revocation, staleness, and matching each CRL to its CA.
 
+use quicraft_certs::internal::{CRL_NOTICE, recheck};
 use quicraft_certs::{
-    CRL_NOTICE, CertificateDer, CertificateRefusal as Refusal, ClusterName, CrlStage, InvalidTrust,
-    PeerRole, Trust, TrustLimits, check, recheck,
+    CertificateDer, CertificateRefusal as Refusal, ClusterName, CrlStage, InvalidTrust, PeerRole,
+    Trust, TrustLimits, check,
 };
 use rcgen::{KeyUsagePurpose, SerialNumber};
 

@@ -1,9 +1,10 @@
 //! Tests for PEM files as editors and tools save them. Input is either parsed completely or refused
 //! with a line number, and no CA, CRL or certificate is ever silently skipped.
 
+use quicraft_certs::internal::{InvalidPem, read_pem};
 use quicraft_certs::{
     Authority, CertificateDer, ClusterName, CredentialError, CredentialPem, CredentialSettings,
-    Credentials, InvalidPem, InvalidTrust, NodeId, WallClock, read_pem,
+    Credentials, InvalidTrust, NodeId, WallClock,
 };
 use rustls_pki_types::pem::{PemObject, SectionKind};
 

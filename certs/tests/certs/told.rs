@@ -6,9 +6,9 @@ use std::fmt::Write;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
+use quicraft_certs::internal::{RefusalNote, client_config_noting};
 use quicraft_certs::{
-    CredentialStore, PeerRole, RefusalNote, WallClock, client_config, client_config_noting,
-    server_config, server_name,
+    CredentialStore, PeerRole, WallClock, client_config, server_config, server_name,
 };
 use tracing::field::{Field, Visit};
 use tracing::{Event, Metadata, Subscriber, span};

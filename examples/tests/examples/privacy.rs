@@ -6,7 +6,8 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quicraft::manager::{GroupAction, Inspector};
+use quicraft::manager::GroupAction;
+use quicraft::manager::internal::Inspector;
 use quicraft::testing::TestCluster;
 use quicraft::{
     Bookmark, Digest, DurableStateMachine, Node, NodeBuilder, Queryable, Shard, StateMachine,

@@ -8,9 +8,9 @@ use crate::CertificateRefusal;
 
 /// Records the exact reason why a handshake refused the peer's certificate.
 ///
-/// Pass the note to [`client_config_noting`](crate::client_config_noting) or
-/// [`server_config_noting`](crate::server_config_noting), and read it after the handshake fails.
-/// Clones share the recorded reason.
+/// Pass the note to [`client_config_noting`](crate::tls::client_config_noting) or
+/// [`server_config_noting`](crate::tls::server_config_noting), and read it after the handshake
+/// fails. Clones share the recorded reason.
 #[derive(Clone, Debug, Default)]
 pub struct RefusalNote {
     refusal: Arc<OnceLock<CertificateRefusal>>,

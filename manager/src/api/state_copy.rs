@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::cluster::inspection::exports::{Patience, open_local, while_saving};
 use crate::data::backup::{GroupSnapshot, RaftHead, decode};
+use crate::data::config::ASK_TIMEOUT;
 use crate::plan::rank::Rank;
 use crate::requests::forward::reaches;
 use crate::{FactoryError, GroupName, RaftManager};
@@ -56,6 +57,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped, either the whole snapshot is stored or none of it.
+    #[doc(hidden)]
     pub async fn copy_state<C>(
         &self,
         storage: &Storage,
@@ -124,7 +126,7 @@ impl RaftManager {
                 .copied()
                 .filter(|&node| reaches(self.transport(), node))
                 .collect();
-            let deadline = Instant::now() + self.config().ask_timeout;
+            let deadline = Instant::now() + ASK_TIMEOUT;
             let table = self.monitor().refresh(linked, deadline).await;
 
             let state = self.local().peers.cluster();

@@ -8,7 +8,7 @@ use openraft::{Config, RaftTypeConfig};
 use quicraft_storage::log_store::GroupLog;
 use quicraft_storage::{Checkpoint, Digest, Machine, Snapshots, State, Storage, StorageError};
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::{LargeValue, decode_own};
+use quicraft_transport::internal::{LargeValue, decode_own};
 
 use crate::{GroupName, GroupSpec, Meta, MetaCommand, MetaReply, MetaState};
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
+use quicraft_transport::internal::lock;
 use quicraft_transport::service::Service;
 use quicraft_transport::{GroupId, Registration};
 use tokio::time::sleep;
@@ -29,7 +30,6 @@ use super::settings::zones::announce_zone;
 use super::{Cluster, ClusterSpec, ReplicaFactory};
 use crate::data::error::ClusterError;
 use crate::group::{Group, InCluster};
-use crate::lock::lock;
 use crate::node::directory::{Directory, Phase};
 use crate::node::leaders::steer_leaders;
 use crate::node::monitor::Monitor;

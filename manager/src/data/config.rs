@@ -1,14 +1,57 @@
-//! The manager's configuration: every retry interval, timeout and limit, with its default.
+//! The manager's configuration: its settings with their defaults, and its fixed timeouts.
 
 use std::time::Duration;
 
 use quicraft_transport::GroupId;
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
 
 /// The maximum value of any concurrency setting. At 10 ms per commit, a million concurrent requests
 /// would be 100 million per second, more than any group can serve. A semaphore can hold this many
 /// permits on every platform.
 const COUNT_MAX: usize = 1_000_000;
+
+/// The initial retry delay when no leader is found or the leader cannot serve a request. It is about
+/// the duration of a leadership transfer. Redirects to a known leader are followed immediately, so
+/// this delay applies only during elections and after lost links.
+pub const RETRY_MIN: Duration = Duration::from_millis(20);
+
+/// The maximum retry delay, which is shorter than an election, so that a new leader is found soon.
+///
+/// The delay doubles after each attempt. When this node learns of a new leader, the delay ends
+/// immediately and starts over at [`RETRY_MIN`]. After each delay, only the oldest of a group's
+/// waiting requests are sent, and the others follow once the leader accepts those.
+pub const RETRY_MAX: Duration = Duration::from_millis(250);
+
+/// The timeout for one control request to another node, such as an identity or registration
+/// request. It is enough for a dial and an election.
+pub const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long one step of a membership change may take before the group's leader is looked up again.
+/// This tolerates a disk that is busy for several seconds.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a group's bootstrap node waits for voters that have not registered yet. Processes that
+/// are started together are rarely further apart.
+///
+/// Voters that register later are added to the running group. If the bootstrap node itself has not
+/// registered, another voter bootstraps the group after this time.
+pub(crate) const BOOTSTRAP_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long one group may take to transfer its leadership, or to report its progress. A transfer
+/// takes two round trips. If it fails, an election with the local-network presets also ends well
+/// within this time.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The number of leadership transfers that run concurrently when a node is drained of its leaders.
+/// At a round trip of 20 ms, this drains 64 groups in under a second.
+pub(crate) const DRAIN_PARALLELISM: usize = 4;
+
+/// How long a voter may go without acknowledging a message and still be chosen as the new leader,
+/// when leaders are balanced, a node is drained or a leader steps down.
+///
+/// This exceeds the heartbeat interval and round trip of any supported network. A leader also never
+/// transfers to a voter that has been silent for longer than the group's maximum election timeout.
+pub(crate) const CANDIDATE_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The method by which a node decides when to send heartbeats and when to replace a leader.
 ///
@@ -46,8 +89,8 @@ pub enum Timing {
 /// because applications already use those neighbours for services of their own.
 pub(crate) const PROBES: GroupId = GroupId::new(0xffff_ffff_ffff_0000);
 
-/// The settings of a [`RaftManager`](crate::RaftManager). Durations may be at most one day
-/// ([`WAIT_MAX`]), and concurrency limits at most one million.
+/// The settings of a [`RaftManager`](crate::RaftManager). Durations may be at most one day,
+/// and concurrency limits at most one million.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftManagerConfig {
@@ -59,18 +102,6 @@ pub struct RaftManagerConfig {
     /// that peers forward to this node have a separate limit of the same size, and peers retry any
     /// excess until their deadline.
     pub requests_max: usize,
-    /// The initial retry delay when no leader is found or the leader cannot serve a request.
-    ///
-    /// Defaults to 20 ms, about the duration of a leadership transfer. Redirects to a known leader
-    /// are followed immediately, so this delay applies only during elections and after lost links.
-    pub retry_min: Duration,
-    /// The maximum retry delay. The delay doubles after each attempt.
-    ///
-    /// Defaults to 250 ms, which is shorter than an election, so that a new leader is found soon.
-    /// When this node learns of a new leader, the delay ends immediately and starts over at
-    /// `retry_min`. After each delay, only the oldest of a group's waiting requests are sent, and the
-    /// others follow once the leader accepts those.
-    pub retry_max: Duration,
     /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,
     /// How long one group may take to shut down. Defaults to 10 s. A group that takes longer is
@@ -92,12 +123,6 @@ pub struct RaftManagerConfig {
     /// length of the log, and a follower that needs older entries is sent another snapshot. A group that
     /// reports its log sizes uses [`catch_up_bytes_max`](Self::catch_up_bytes_max) instead.
     pub catch_up_entries_max: u64,
-    /// The timeout for one control request to another node, such as an identity or registration
-    /// request. Defaults to 2 s, enough for a dial and an election.
-    pub ask_timeout: Duration,
-    /// How long one step of a membership change may take before the group's leader is looked up
-    /// again. Defaults to 10 s, which tolerates a disk that is busy for several seconds.
-    pub step_timeout: Duration,
     /// The timeout for one attempt to add a node during cluster formation. After a timeout, a new
     /// attempt starts. Other nodes are added concurrently. Defaults to 60 s.
     ///
@@ -105,40 +130,15 @@ pub struct RaftManagerConfig {
     /// slower call continues, and is reported as a problem of the group. A slower call to open a
     /// group no longer counts towards the concurrency limit.
     pub change_timeout: Duration,
-    /// How long a group's bootstrap node waits for voters that have not registered yet. Voters that
-    /// register later are added to the running group. If the bootstrap node itself has not
-    /// registered, another voter bootstraps the group after this time.
-    ///
-    /// Defaults to 5 s, because processes that are started together are rarely further apart.
-    pub founding_patience: Duration,
     /// How often the manager samples all groups and links to produce events and metrics. Events and
     /// metrics can be out of date by up to this interval. Defaults to 1 s.
     ///
     /// Changes of leader, term or membership are detected immediately.
     pub watch_interval: Duration,
-    /// How long one group may take to transfer its leadership, or to report its progress.
-    ///
-    /// Defaults to 5 s. A transfer takes two round trips. If the transfer fails, an election with
-    /// the local-network presets also ends well within 5 s.
-    pub transfer_timeout: Duration,
-    /// The number of leadership transfers that run concurrently when a node is drained of its
-    /// leaders.
-    ///
-    /// Defaults to 4. At a round trip of 20 ms, this drains 64 groups in under a second, and pauses
-    /// only four groups at a time.
-    pub drain_parallelism: usize,
     /// How long a stopping node tries to transfer leadership of its groups to other nodes. Any
     /// group that the node still leads after this time holds an election. Defaults to 5 s. Zero
     /// disables the transfers.
     pub drain_timeout: Duration,
-    /// How long a voter may go without acknowledging a message and still be chosen as the new
-    /// leader. This applies to leader balancing, to draining a node, and to
-    /// [`RaftManager::step_down`](crate::RaftManager::step_down).
-    ///
-    /// Defaults to 3 s, which exceeds the heartbeat interval and round trip of any supported
-    /// network. Regardless of this setting, a leader never transfers to a voter that has been
-    /// silent for longer than the group's maximum election timeout.
-    pub candidate_silence_max: Duration,
     /// Whether to [stagger](crate::raft_config::staggered) election timeouts by group ID and node
     /// ID. When a node that leads many groups dies, staggering keeps those groups from all holding
     /// elections at the same moment or electing the same node.
@@ -234,21 +234,13 @@ impl Default for RaftManagerConfig {
     fn default() -> Self {
         Self {
             requests_max: 4_096,
-            retry_min: Duration::from_millis(20),
-            retry_max: Duration::from_millis(250),
             parallelism: 32,
             shutdown_timeout: Duration::from_secs(10),
             promote_lag_max: 1_000,
             catch_up_entries_max: 100_000,
-            ask_timeout: Duration::from_secs(2),
-            step_timeout: Duration::from_secs(10),
             change_timeout: Duration::from_secs(60),
-            founding_patience: Duration::from_secs(5),
             watch_interval: Duration::from_secs(1),
-            transfer_timeout: Duration::from_secs(5),
-            drain_parallelism: 4,
             drain_timeout: Duration::from_secs(5),
-            candidate_silence_max: Duration::from_secs(3),
             stagger_elections: true,
             timing: Timing::Fixed,
             failure_timeout_min: Duration::from_millis(450),
@@ -289,14 +281,6 @@ pub enum InvalidConfig {
         /// The maximum allowed value.
         limit: String,
     },
-    /// `retry_min` is longer than `retry_max`.
-    #[error("retry_min ({min:?}) is longer than retry_max ({max:?})")]
-    Retry {
-        /// The value of `retry_min`.
-        min: Duration,
-        /// The value of `retry_max`.
-        max: Duration,
-    },
     /// Adaptive timing was requested, but the transport already has a service with the group ID
     /// that probes use. Usually another manager on the same transport has not been shut down.
     #[error("timing is adaptive, but group {} is already in use on this transport", PROBES.get())]
@@ -324,21 +308,12 @@ impl RaftManagerConfig {
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         check_count("requests_max", self.requests_max)?;
         check_count("parallelism", self.parallelism)?;
-        check_count("drain_parallelism", self.drain_parallelism)?;
         check_count("moves_per_node_max", self.moves_per_node_max)?;
 
-        check_positive_duration("retry_min", self.retry_min)?;
-        // `retry_max` is checked against `retry_min` below.
-        check_duration("retry_max", self.retry_max)?;
         check_positive_duration("shutdown_timeout", self.shutdown_timeout)?;
-        check_positive_duration("ask_timeout", self.ask_timeout)?;
-        check_positive_duration("step_timeout", self.step_timeout)?;
         check_positive_duration("change_timeout", self.change_timeout)?;
-        check_duration("founding_patience", self.founding_patience)?;
         check_positive_duration("watch_interval", self.watch_interval)?;
-        check_positive_duration("transfer_timeout", self.transfer_timeout)?;
         check_duration("drain_timeout", self.drain_timeout)?;
-        check_positive_duration("candidate_silence_max", self.candidate_silence_max)?;
         check_positive_duration("failure_timeout_min", self.failure_timeout_min)?;
         check_positive_duration("health_grace", self.health_grace)?;
         check_positive_duration("disk_deadline", self.disk_deadline)?;
@@ -353,12 +328,6 @@ impl RaftManagerConfig {
         if self.log_bytes_max == 0 {
             return Err(InvalidConfig::Zero {
                 setting: "log_bytes_max",
-            });
-        }
-        if self.retry_min > self.retry_max {
-            return Err(InvalidConfig::Retry {
-                min: self.retry_min,
-                max: self.retry_max,
             });
         }
         Ok(())
@@ -409,21 +378,13 @@ mod tests {
         let config = RaftManagerConfig::default();
         config.validate().unwrap();
         assert_eq!(config.requests_max, 4_096);
-        assert_eq!(config.retry_min, Duration::from_millis(20));
-        assert_eq!(config.retry_max, Duration::from_millis(250));
         assert_eq!(config.parallelism, 32);
         assert_eq!(config.shutdown_timeout, Duration::from_secs(10));
         assert_eq!(config.promote_lag_max, 1_000);
         assert_eq!(config.catch_up_entries_max, 100_000);
-        assert_eq!(config.ask_timeout, Duration::from_secs(2));
-        assert_eq!(config.step_timeout, Duration::from_secs(10));
         assert_eq!(config.change_timeout, Duration::from_secs(60));
-        assert_eq!(config.founding_patience, Duration::from_secs(5));
         assert_eq!(config.watch_interval, Duration::from_secs(1));
-        assert_eq!(config.transfer_timeout, Duration::from_secs(5));
-        assert_eq!(config.drain_parallelism, 4);
         assert_eq!(config.drain_timeout, Duration::from_secs(5));
-        assert_eq!(config.candidate_silence_max, Duration::from_secs(3));
         assert!(config.stagger_elections);
         assert_eq!(config.health_grace, Duration::from_millis(3_500));
         assert_eq!(config.disk_deadline, Duration::from_secs(4));
@@ -444,46 +405,24 @@ mod tests {
             config.validate().unwrap_err().to_string()
         };
         assert!(of(|c| c.requests_max = 0).starts_with("requests_max"));
-        assert!(of(|c| c.retry_min = Duration::ZERO).starts_with("retry_min"));
         assert!(of(|c| c.parallelism = 0).starts_with("parallelism"));
         assert!(of(|c| c.shutdown_timeout = Duration::ZERO).starts_with("shutdown_timeout"));
-        assert!(of(|c| c.ask_timeout = Duration::ZERO).starts_with("ask_timeout"));
-        assert!(of(|c| c.step_timeout = Duration::ZERO).starts_with("step_timeout"));
         assert!(of(|c| c.change_timeout = Duration::ZERO).starts_with("change_timeout"));
         assert!(of(|c| c.watch_interval = Duration::ZERO).starts_with("watch_interval"));
-        assert!(of(|c| c.transfer_timeout = Duration::ZERO).starts_with("transfer_timeout"));
-        assert!(of(|c| c.drain_parallelism = 0).starts_with("drain_parallelism"));
-        assert!(of(|c| c.candidate_silence_max = Duration::ZERO).starts_with("candidate_silence"));
         assert!(of(|c| c.health_grace = Duration::ZERO).starts_with("health_grace"));
         assert!(of(|c| c.disk_deadline = Duration::ZERO).starts_with("disk_deadline"));
         assert!(of(|c| c.log_bytes_max = 0).starts_with("log_bytes_max"));
-        assert!(of(|c| c.retry_max = Duration::from_millis(19)).contains("20ms"));
-        let mut equal = RaftManagerConfig::default();
-        equal.retry_max = equal.retry_min;
-        equal.validate().unwrap();
     }
 
     /// Values too large for a semaphore or the clock would otherwise panic long after startup.
     #[test]
     fn setting_is_rejected_only_above_its_maximum() {
         type Set = fn(&mut RaftManagerConfig, Duration);
-        let times: [(&str, Set); 11] = [
-            // Set `retry_max` too, because it must not be shorter.
-            ("retry_min", |c, time| {
-                (c.retry_min, c.retry_max) = (time, time);
-            }),
-            ("retry_max", |c, time| c.retry_max = time),
+        let times: [(&str, Set); 4] = [
             ("shutdown_timeout", |c, time| c.shutdown_timeout = time),
-            ("ask_timeout", |c, time| c.ask_timeout = time),
-            ("step_timeout", |c, time| c.step_timeout = time),
             ("change_timeout", |c, time| c.change_timeout = time),
-            ("founding_patience", |c, time| c.founding_patience = time),
             ("watch_interval", |c, time| c.watch_interval = time),
-            ("transfer_timeout", |c, time| c.transfer_timeout = time),
             ("drain_timeout", |c, time| c.drain_timeout = time),
-            ("candidate_silence_max", |c, time| {
-                c.candidate_silence_max = time;
-            }),
         ];
         let day = Duration::from_secs(86_400);
         for (name, set) in times {
@@ -497,10 +436,9 @@ mod tests {
             }
         }
         type SetCount = fn(&mut RaftManagerConfig, usize);
-        let counts: [(&str, SetCount); 3] = [
+        let counts: [(&str, SetCount); 2] = [
             ("requests_max", |c, count| c.requests_max = count),
             ("parallelism", |c, count| c.parallelism = count),
-            ("drain_parallelism", |c, count| c.drain_parallelism = count),
         ];
         for (name, set) in counts {
             let mut config = RaftManagerConfig::default();

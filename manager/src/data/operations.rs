@@ -11,8 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::data::meta::operations::{
-    ENDED_MAX, Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Repaired,
-    Stage,
+    Intent, Operation, OperationCommand, Operations, Outcome, RUNNING_MAX, Repaired, Stage,
 };
 
 /// The state of one operation, as one node sees it.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::GroupName;
 pub use crate::data::meta::replication::{
-    META_REPLICAS, MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand,
+    MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand,
 };
 
 /// The progress of rebalancing, as one node sees it.

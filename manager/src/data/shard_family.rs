@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::shard_hash;
+use crate::data::shard_hash::shard_hash;
 use crate::{GroupName, InvalidGroupName};
 
 /// The maximum number of shards in a family. 65,536 is more groups than one process can run, and
@@ -85,7 +85,8 @@ impl ShardFamily {
         self.shards.get()
     }
 
-    /// Returns the shard that holds `key`, which is [`shard_hash`] modulo the number of shards.
+    /// Returns the shard that holds `key`, which is a stable hash of the key modulo the number of
+    /// shards.
     ///
     /// The result never changes for a given key and shard count.
     #[must_use]

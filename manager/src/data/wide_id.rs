@@ -71,7 +71,7 @@ mod tests {
     use std::fmt::Debug;
 
     use bytes::BytesMut;
-    use quicraft_transport::openraft_010::ValueForm;
+    use quicraft_transport::internal::ValueForm;
     use serde::de::DeserializeOwned;
     use serde::{Deserialize, Serialize};
 

@@ -10,6 +10,5 @@
 //! `docs/zones.md` in the repository describes the rules in full.
 
 pub use crate::data::meta::zones::{
-    GroupZones, InvalidZone, LEADER_ZONES_MAX, SpreadRole, ZONE_BYTES_MAX, Zone, ZoneCommand,
-    ZonePolicy, Zones,
+    GroupZones, InvalidZone, SpreadRole, Zone, ZoneCommand, ZonePolicy, Zones,
 };

@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 
 use crate::data::health::LogSizes;
-use crate::lock::lock;
 
 /// The number of recent entries whose size is never cached. A log reports the size of an entry only
 /// once it has written that entry, which may be after the commit.

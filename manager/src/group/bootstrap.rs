@@ -6,11 +6,12 @@ use openraft::RaftTypeConfig;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftLeaderId as _;
-use quicraft_transport::chance;
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::chance;
+use quicraft_transport::internal::connection_state::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
+use crate::data::config::RETRY_MIN;
 use crate::{ClusterNode, NodeRecord, OperationError};
 
 /// Initializes the group with `voters`. Does nothing if the group is already initialized.
@@ -80,7 +81,7 @@ pub(super) async fn elect_first<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
 
     let silence = raft.silence();
     let end = Instant::now() + silence;
-    let mut backoff = Backoff::new(raft.origin.config.retry_min, silence);
+    let mut backoff = Backoff::new(RETRY_MIN, silence);
     while Instant::now() < end {
         let next = end.min(Instant::now() + backoff.next_wait(chance::random()));
         let has_leader = raft.wait_until(|metrics| metrics.current_leader.is_some());

@@ -5,9 +5,8 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
-
-use crate::lock::lock;
+use quicraft_transport::internal::lock;
+use quicraft_transport::internal::raft_limits::APPEND_COMMIT_DELAY_MAX;
 
 /// Counts the callers that need a group's commits without delay.
 #[derive(Debug)]

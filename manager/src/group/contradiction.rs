@@ -17,12 +17,12 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::vote::RaftVote as _;
 use openraft::{Raft, RaftTypeConfig};
-use quicraft_transport::task::spawn_blocking_on;
+use quicraft_transport::internal::lock;
+use quicraft_transport::internal::task::spawn_blocking_on;
 use quicraft_transport::{GroupId, Refusal, RefusalCode, TransportHandle};
 
 use super::local_raft::{LocalRaft, first_metrics};
 use crate::data::health::CONTRADICTED;
-use crate::lock::lock;
 use crate::plan::history::entry_of;
 use crate::requests::forward::Origin;
 

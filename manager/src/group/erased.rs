@@ -11,6 +11,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftTerm as _;
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::snapshot::Covers;
@@ -20,7 +21,6 @@ use super::{
 };
 use crate::data::backup::GroupSnapshot;
 use crate::data::change::{Changed, GroupGoal, GroupProgress, Transferred};
-use crate::lock::lock;
 use crate::requests::forward::MemberError;
 use crate::{ClusterNode, GroupName, NodeRecord, OperationError};
 
@@ -78,9 +78,10 @@ pub trait GroupOperations: Any + Send + Sync {
     /// Asks the group's leader to take one step towards `goal`, and returns the step that was
     /// taken. The leader may be on any node.
     ///
-    /// Call this repeatedly until the step is [`GroupStep::Done`](crate::GroupStep::Done). Each
-    /// call continues from the group's current membership, regardless of which node makes the call
-    /// and how earlier attempts ended.
+    /// Call this repeatedly until the step is
+    /// [`GroupStep::Done`](crate::data::change::GroupStep::Done). Each call continues from the
+    /// group's current membership, regardless of which node makes the call and how earlier attempts
+    /// ended.
     ///
     /// Concurrent changes to the same group do not undo each other, because a step is applied only
     /// if the membership has not changed since the step was planned.

@@ -7,10 +7,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use openraft::RaftTypeConfig;
 use openraft::storage::RaftStateMachine;
-use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::openraft_010::{
-    CodecError, ValueForm, check_decoded, decode_value, sharing,
-};
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::{ValueForm, check_decoded, decode_value, sharing};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -17,6 +17,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
     /// lost contact with a majority, or is transferring its leadership.
     ///
     /// Another node may already have been elected, so safety must not depend on this.
+    #[doc(hidden)]
     pub fn leading_term(&self) -> Option<C::Term> {
         let raft = &self.inner.raft;
         let server = raft.server_now.borrow_watched();
@@ -45,6 +46,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn leadership_change(&self, seen: Option<C::Term>) -> Option<C::Term> {
         let raft = &self.inner.raft;
         let mut changes = raft.role_changes.clone();

@@ -17,8 +17,8 @@ use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
 use quicraft_storage::LogSizes;
-use quicraft_transport::openraft_010::StandardMembership;
-use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
+use quicraft_transport::internal::{RaftGuard, StandardMembership};
+use quicraft_transport::openraft_010::NodeIds;
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use tokio::sync::watch;
 
@@ -27,11 +27,12 @@ use super::commits::CommitWaiters;
 use super::contradiction::{self, HistoryCheck};
 use super::returning::Restrictions;
 use super::timers::Timers;
+use crate::GroupStatus;
 use crate::data::health::CONTRADICTED;
+use crate::group::FollowerSample;
 use crate::observation::compare::Participant;
 use crate::observation::peers::Peers;
 use crate::requests::forward::{MemberError, Origin};
-use crate::{FollowerSample, GroupStatus};
 
 /// The application's [`NodeIds`] cannot convert this node ID.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

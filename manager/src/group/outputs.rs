@@ -13,10 +13,9 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use quicraft_transport::GroupId;
-use quicraft_transport::limits::REPLY_FREE_BYTES_MAX;
+use quicraft_transport::internal::limits::REPLY_FREE_BYTES_MAX;
+use quicraft_transport::internal::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::lock::lock;
 
 /// The total size of the large outputs that may wait for one peer: 32 MiB. An output above this
 /// size takes the whole budget.
@@ -39,7 +38,6 @@ pub(crate) struct Outputs {
 pub(super) struct Reserved(Option<OwnedSemaphorePermit>);
 
 /// The access of one run of a query to the budget of its peer.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct OutputRoom {
     budget: Arc<Semaphore>,
@@ -48,7 +46,6 @@ pub struct OutputRoom {
 }
 
 /// The output of a query after [`OutputRoom::admit`] has kept or dropped it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct QueryOutput(Admission);
 

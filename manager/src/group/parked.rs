@@ -8,12 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use quicraft_transport::chance;
-use quicraft_transport::task::detach;
+use quicraft_transport::internal::task::detach;
+use quicraft_transport::internal::{chance, lock};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-
-use crate::lock::lock;
 
 /// The interval at which the proposals that nobody has asked for in time are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);

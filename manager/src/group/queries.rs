@@ -28,7 +28,6 @@ const MARGIN_DIVISOR: u32 = 10;
 const MARGIN_MAX: Duration = Duration::from_millis(200);
 
 /// The reason why a query has no response.
-#[doc(hidden)]
 #[derive(Debug)]
 #[expect(clippy::exhaustive_enums, reason = "only Quicraft's crates use it")]
 pub enum NotServed {

@@ -13,9 +13,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig, ReadPolicy};
+use quicraft_transport::internal::RaftService;
+use quicraft_transport::internal::raft_limits::APPEND_COMMIT_WINDOW;
 use quicraft_transport::link::SnapshotStreamBody;
-use quicraft_transport::openraft_010::limits::APPEND_COMMIT_WINDOW;
-use quicraft_transport::openraft_010::{RaftService, SnapshotIo};
+use quicraft_transport::openraft_010::SnapshotIo;
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };

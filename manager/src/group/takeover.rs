@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use super::{LocalRaft, snapshot};
 use crate::data::backup::{FileReader, GroupHead, RaftHead, decode, encode};
+use crate::data::config::ASK_TIMEOUT;
 use crate::plan::history::{self, Recency, Source};
 use crate::plan::repair::ReplicaState;
 use crate::{ClusterNode, FactoryError, NodeRecord};
@@ -289,7 +290,7 @@ where
             self.commit(&leader, end.clone(), Vec::new()).await?;
             let me = raft.origin.me();
             let members = [me].into();
-            let deadline = Instant::now() + raft.origin.config.ask_timeout;
+            let deadline = Instant::now() + ASK_TIMEOUT;
             raft.participant
                 .trust(&members, me, deadline)
                 .await

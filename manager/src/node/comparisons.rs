@@ -7,15 +7,15 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quicraft_storage::Pacer;
+use quicraft_storage::internal::Pacer;
 use quicraft_transport::GroupId;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::GroupClient;
+use crate::data::shard_hash::shard_hash;
 use crate::node::group_table::Hosted;
 use crate::node::local_groups::LocalGroups;
 use crate::observation::compare::{self, Replica};
-use crate::shard_hash;
 
 /// How often a node that has nothing to compare looks for a group that has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

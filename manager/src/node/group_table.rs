@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 
 use crate::group::GroupOperations;
-use crate::lock::lock;
 use crate::requests::forward::GroupClient;
 use crate::{GroupName, StartGroupError};
 

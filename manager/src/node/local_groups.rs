@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use quicraft_transport::internal::lock;
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 
 use crate::data::config::{PROBES, Timing};
 use crate::group::{Backlogs, Contradictions, Cycles, Outputs, Repairable, Retention, Services};
-use crate::lock::lock;
 use crate::node::group_table::{GroupTable, Hosted, Reservation};
 use crate::node::watch::{Event, Watcher};
 use crate::observation::compare::Findings;

@@ -10,9 +10,10 @@ use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_storage::StorageError;
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::{StoppedIncarnation, chance};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
-use quicraft_transport::{GroupId, NodeId, StoppedIncarnation, chance};
+use quicraft_transport::{GroupId, NodeId};
 use tokio::io::AsyncWrite;
 
 use super::{RecoveryError, RecoveryStorage, StoppedGroup};

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_transport::{GroupId, chance};
+use quicraft_transport::GroupId;
+use quicraft_transport::internal::chance;
 
 use super::node::{OpenGroup, Unusable};
 use super::replica::Found;

@@ -17,7 +17,7 @@ use openraft::storage::{
 use openraft::type_config::alias::{LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig, StorageHelper};
-use quicraft_transport::openraft_010::StandardMembership;
+use quicraft_transport::internal::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo, SnapshotSink as _};
 use quicraft_transport::{GroupId, NodeId};
 

@@ -12,7 +12,7 @@ use openraft::RaftTypeConfig;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine};
 use openraft::type_config::alias::SnapshotMetaOf;
 use quicraft_transport::GroupId;
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink as _};
 use tokio::io::{AsyncRead, duplex};
 

@@ -7,8 +7,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use quicraft_transport::{GroupId, NodeId, TransportHandle};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub(crate) mod method {
     /// or is a refusal.
     pub(crate) const CLOSE: u16 = 3;
     /// Runs an action on the node's replicas of some groups. Returns a list of
-    /// [`GroupActed`](crate::GroupActed).
+    /// [`GroupActed`](crate::cluster::GroupActed).
     pub(crate) const ACT: u16 = 4;
     /// Asks for the node's status. Returns a [`NodeReport`](crate::NodeReport).
     pub(crate) const STATUS: u16 = 5;

@@ -2,4 +2,4 @@
 
 pub(crate) mod control;
 pub(crate) mod forward;
-pub mod trace;
+pub(crate) mod trace;

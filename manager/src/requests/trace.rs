@@ -7,11 +7,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_transport::internal::lock;
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
-
-use crate::lock::lock;
 
 tokio::task_local! {
     static CURRENT: Trace;

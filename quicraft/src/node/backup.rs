@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_manager::backup::{BackupFile, BackupSummary, Coverage, SyncingFile};
+use quicraft_manager::backup::{BackupFile, BackupSummary};
+use quicraft_manager::internal::{Coverage, SyncingFile};
 use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
 use quicraft_manager::{ClusterSpec, FactoryError, GroupName};
 use quicraft_storage::{Storage, StorageError};

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use quicraft_identity::NodeIdentity;
 use quicraft_identity::internal::{create_private_all, ignore_all_in, ignore_in_git};
+use quicraft_storage::internal::restart::{LostFile, RestartCheck, check_access};
 use quicraft_storage::log_store::LogStoreOptions;
-use quicraft_storage::restart::{LostFile, RestartCheck, check_access};
 use quicraft_storage::{DiskWatch, Storage};
-use quicraft_transport::folder_lock::INCARNATION;
-use quicraft_transport::{IncarnationError, StoppedIncarnation, TransportHandle};
+use quicraft_transport::internal::StoppedIncarnation;
+use quicraft_transport::internal::folder_lock::INCARNATION;
+use quicraft_transport::{IncarnationError, TransportHandle};
 
 use crate::Error;
 use crate::error::Problem;

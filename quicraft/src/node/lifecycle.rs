@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join, join_all};
 use quicraft_manager::RaftManager;
 use quicraft_storage::StorageError;
-use quicraft_storage::restart::RestartCheck;
+use quicraft_storage::internal::restart::RestartCheck;
 use quicraft_transport::{Transport, TransportHandle};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft_transport::task::spawn_blocking;
+use quicraft_transport::internal::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::shard::{Host, Kind, size_of_files};

@@ -79,7 +79,7 @@ impl NodeBuilder {
             return self.start().await;
         };
         let result = self.run(task).await;
-        quicraft_admin::logging::finish();
+        quicraft_admin::internal::finish_logging();
         if let Err(error) = result {
             eprintln!("{}", Redacted::reveal(&*error));
             std::process::exit(1);

@@ -10,7 +10,8 @@ use std::time::SystemTime;
 
 use quicraft_storage::Checkpoint;
 use quicraft_transport::Redacted;
-use quicraft_transport::openraft_010::{CodecError, fingerprint, outline, portable_digest};
+use quicraft_transport::internal::{fingerprint, outline, portable_digest};
+use quicraft_transport::openraft_010::CodecError;
 
 use super::entry::{Response, check_complete, decode, encode_command, encode_response};
 use super::files::Files;

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use quicraft_storage::restart::LostFile;
-use quicraft_transport::descriptors::{is_exhausted, with_reserve};
+use quicraft_storage::internal::restart::LostFile;
+use quicraft_transport::internal::descriptors::{is_exhausted, with_reserve};
 
 use super::files::Files;
 

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quicraft_identity::internal::create_private;
-use quicraft_transport::descriptors::with_reserve;
+use quicraft_transport::internal::descriptors::with_reserve;
 
 #[derive(Clone, Debug)]
 pub(super) struct Files {

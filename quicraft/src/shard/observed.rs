@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quicraft_identity::internal::LogLimit;
 use quicraft_manager::GroupName;
-use quicraft_manager::trace::Trace;
+use quicraft_manager::internal::trace::Trace;
 use quicraft_transport::TransportHandle;
 use tokio::time::Instant;
 use tracing::field::Empty;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
-use quicraft_transport::openraft_010::Verbatim;
+use quicraft_transport::internal::Verbatim;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -96,7 +96,7 @@ impl Visitor<'_> for PayloadVisitor {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
+    use quicraft_transport::internal::{ValueForm, decode_value, encode_value};
     use serde::de::DeserializeOwned;
 
     use super::*;

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::openraft_010::{CodecError, check_written, fingerprint, had_fingerprint};
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::{check_written, fingerprint, had_fingerprint};
+use quicraft_transport::openraft_010::CodecError;
 
 use super::Shard;
 use super::client::{Outgoing, Progress};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use quicraft_manager::{Group, RaftManager};
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entry::Types;

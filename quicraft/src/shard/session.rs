@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use quicraft_manager::{
     ClientSession, Group, RaftManager, RemoteGroup, RequestError, RequestOptions, Reservation,
 };
-use quicraft_transport::task::detach;
+use quicraft_transport::internal::task::detach;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 

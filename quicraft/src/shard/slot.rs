@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName, RaftManager};
 use quicraft_storage::LogSizes;
-use quicraft_storage::restart::RestartCheck;
+use quicraft_storage::internal::restart::RestartCheck;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -10,8 +10,8 @@ use std::io::{self, Read, Write};
 
 use quicraft_manager::{Delivery, SessionLimits, SessionTable};
 use quicraft_storage::Checkpoint;
-use quicraft_transport::large_buffer::LargeBuffer;
-use quicraft_transport::openraft_010::LargeValue;
+use quicraft_transport::internal::LargeValue;
+use quicraft_transport::internal::large_buffer::LargeBuffer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

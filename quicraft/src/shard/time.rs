@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quicraft_manager::{ClockReading, Meta, MetaState, Stamper};
+use quicraft_manager::internal::Stamper;
+use quicraft_manager::{ClockReading, Meta, MetaState};
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 

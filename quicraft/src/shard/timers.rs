@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft_manager::{Group, RaftManager, RequestError};
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -48,8 +48,8 @@ mod waiting_queries;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quicraft::admin::diagnosis::{Diagnosis, Severity};
-use quicraft::admin::overview::Overview;
+use quicraft::admin::internal::diagnosis::{Diagnosis, Severity};
+use quicraft::admin::internal::overview::Overview;
 use quicraft::manager::{GroupAction, GroupName};
 use quicraft::testing::TestCluster;
 use quicraft::{Node, NodeBuilder, Shard, StateMachine, StreamingStateMachine};

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft::manager::health::Reason;
+use quicraft::manager::internal::Inspector;
 use quicraft::manager::{
-    Comparison, GroupName, GroupSelection, Inspector, MetaCommand, ReleaseCommand, SessionLimits,
+    Comparison, GroupName, GroupSelection, MetaCommand, ReleaseCommand, SessionLimits,
 };
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, NodeBuilder, Queryable, Shard, StateMachine};

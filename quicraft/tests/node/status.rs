@@ -1,6 +1,6 @@
 //! The status reports troubles that no request has run into yet.
 
-use quicraft::admin::diagnosis::Severity;
+use quicraft::admin::internal::diagnosis::Severity;
 
 use crate::{cluster, diagnosis_when, increment, warns_of};
 
@@ -8,7 +8,7 @@ use crate::{cluster, diagnosis_when, increment, warns_of};
 #[tokio::test(flavor = "multi_thread")]
 async fn node_near_its_memory_limit_warns_and_keeps_serving() {
     let cluster = cluster(3).await;
-    let inspector = quicraft::manager::Inspector::new(cluster.node(2).manager());
+    let inspector = quicraft::manager::internal::Inspector::new(cluster.node(2).manager());
     inspector.set_memory_limit(1 << 20);
     let diagnosis =
         diagnosis_when(cluster.node(1), |diagnosis| warns_of(diagnosis, "memory")).await;

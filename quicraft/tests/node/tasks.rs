@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quicraft::manager::health::Reason;
 use quicraft::testing::TestCluster;
-use quicraft::transport::task::TaskOwner;
+use quicraft::transport::internal::task::TaskOwner;
 use quicraft::{Node, NodeBuilder};
 
 use crate::sqlite::Database;

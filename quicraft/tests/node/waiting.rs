@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quicraft::transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
+use quicraft::transport::internal::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use quicraft::{Error, ErrorKind, Node};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;

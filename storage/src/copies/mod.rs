@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use quicraft_transport::internal::lock;
 use quicraft_transport::{GroupId, NodeId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use self::size::StateSize;
-use crate::lock::lock;
 
 /// The cost of copying one group's state, and the copies that are in progress, from
 /// [`Machine::copies`](crate::Machine::copies). May be cloned to obtain another handle to the same
@@ -64,18 +64,21 @@ impl Hold {
 impl Copies {
     /// Returns the number of bytes that a copy is expected to have. That is the size of the files of a
     /// [durable](crate::Durable) state, and the size of the latest snapshot of any other state.
+    #[doc(hidden)]
     pub fn state_bytes(&self) -> u64 {
         self.size().bytes
     }
 
     /// Returns whether this node has refused to write its latest copy of a durable state, because the
     /// disk [lacked the space](crate::DiskWatch::missing_for_copies).
+    #[doc(hidden)]
     pub fn is_refused(&self) -> bool {
         self.size().is_refused
     }
 
     /// Returns whether a copy is running or may resume. Replacing the snapshot does not harm a running
     /// copy, but makes it start again after an interruption.
+    #[doc(hidden)]
     pub fn is_active(&self) -> bool {
         let any_hold = |_: Holder, _: &Hold| true;
         self.first_needed(any_hold).is_some()
@@ -84,6 +87,7 @@ impl Copies {
     /// Returns the size in bytes that the log may reach before a new snapshot is due. That is
     /// `usual`, or the larger of `usual` and `held` while a copy [is active](Self::is_active), so
     /// that the copy can resume.
+    #[doc(hidden)]
     pub fn log_limit(&self, usual: u64, held: u64) -> u64 {
         if self.is_active() {
             usual.max(held)
@@ -93,6 +97,7 @@ impl Copies {
     }
 
     /// Returns whether a snapshot for a copy is being written, or has not been read yet.
+    #[doc(hidden)]
     pub fn is_preparing(&self) -> bool {
         self.first_needed(|holder, _| matches!(holder, Holder::Writer | Holder::FirstReader))
             .is_some()

@@ -7,12 +7,13 @@ use std::os::fd::AsFd;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 
-use quicraft_transport::descriptors::with_reserve;
+use quicraft_transport::internal::descriptors::with_reserve;
 use rustix::fs::{self, AtFlags, CWD, Dir, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Location};
-use crate::{DiskSpace, DiskWatch};
+use crate::DiskWatch;
+use crate::disk_space::DiskSpace;
 
 /// An open directory.
 #[derive(Debug)]

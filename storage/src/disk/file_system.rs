@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quicraft_transport::certs::internal::{create_private_all, ignore_in_git};
-use quicraft_transport::descriptors::with_reserve;
+use quicraft_transport::internal::descriptors::with_reserve;
 
 use super::{Disk, DiskFile, at};
 

@@ -13,10 +13,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use openraft::entry::RaftEntry as _;
 use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf};
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
-use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, decode_entry_value, decode_value, encode_stored_entry,
-    encode_value,
+use quicraft_transport::internal::{
+    ValueEncoder, ValueForm, decode_entry_value, decode_value, encode_stored_entry, encode_value,
 };
+use quicraft_transport::openraft_010::CodecError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

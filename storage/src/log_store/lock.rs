@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use quicraft_transport::folder_lock::FolderLock;
+use quicraft_transport::internal::folder_lock::FolderLock;
 use sysinfo::System;
 
 use super::error::LogStoreError;

@@ -18,12 +18,12 @@ pub struct LogStoreOptions {
     /// uses one file descriptor.
     pub segment_bytes: u64,
     /// The size in bytes of the cache of recent entries, shared by all groups, which lets
-    /// replication avoid most disk reads. Defaults to 64 MiB. Each entry counts for its encoded size
-    /// plus [`CACHED_ENTRY_OVERHEAD`](super::limits::CACHED_ENTRY_OVERHEAD). The log's index, which
-    /// takes 12 to 24 bytes for each stored entry, counts for up to half of the limit.
+    /// replication avoid most disk reads. Defaults to 64 MiB. Each entry counts for its encoded
+    /// size plus 160 bytes. The log's index, which takes 12 to 24 bytes for each stored entry,
+    /// counts for up to half of the limit.
     ///
     /// At the limit, the oldest entries are evicted. Entries that have not been written yet stay in
-    /// memory regardless of this setting, up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).
+    /// memory regardless of this setting, up to 32 MiB.
     pub cache_bytes: usize,
     /// Whether opening fails if the directory holds no log. Defaults to `false`, which starts an
     /// empty log.

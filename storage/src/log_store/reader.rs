@@ -12,7 +12,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::RaftLogReader;
 use openraft::type_config::alias::{EntryOf, VoteOf};
 use openraft::{OptionalSend, RaftTypeConfig};
-use quicraft_transport::openraft_010::sharing;
+use quicraft_transport::internal::sharing;
 use serde::de::DeserializeOwned;
 
 use super::codec::{decode, decode_entry};
@@ -93,7 +93,8 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
             return self.load(found);
         }
         let reader = self.clone();
-        let read = quicraft_transport::task::spawn_blocking(move || reader.load(found)).await;
+        let read =
+            quicraft_transport::internal::task::spawn_blocking(move || reader.load(found)).await;
         // The task does not panic, so a join error means that the runtime is shutting down.
         read.unwrap_or(Err(LogStoreError::Closed))
     }

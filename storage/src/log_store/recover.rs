@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quicraft_transport::GroupId;
-use quicraft_transport::large_buffer;
+use quicraft_transport::internal::large_buffer;
 
 use super::error::LogStoreError;
 use super::format::{Ended, HEADER_BYTES, Header, NoHeader, Position, scan, to_u32, to_usize};

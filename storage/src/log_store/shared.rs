@@ -17,8 +17,8 @@ use super::error::LogStoreError;
 use super::format::{HEAD_BYTES, to_usize};
 use super::index::{Place, Tail, Written};
 use super::segment::Segment;
-pub(super) use crate::lock::lock;
 use crate::restart::LostFile;
+pub(super) use quicraft_transport::internal::lock;
 
 /// The shared state of a store. See the module documentation for the lock order.
 #[derive(Debug, Default)]

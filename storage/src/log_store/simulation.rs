@@ -1,5 +1,9 @@
 //! Runs the store on another disk and without its writer thread, so that a simulator can decide
 //! when each write happens. This module is for Quicraft's own tests and is not a stable API.
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "only the simulation calls these functions"
+)]
 
 use std::fmt;
 use std::ops::Range;

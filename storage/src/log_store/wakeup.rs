@@ -2,12 +2,12 @@
 //!
 //! If the first append woke the thread, its sync would cover only that append, and the appends that
 //! other groups are about to make would need another. On a busy node, the thread is therefore woken
-//! once all groups have [added their work](quicraft_transport::batch).
+//! once all groups have [added their work](quicraft_transport::internal::batch).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use quicraft_transport::batch;
+use quicraft_transport::internal::batch;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -8,15 +8,16 @@ use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::Redacted;
+use quicraft_transport::internal::lock;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::{Machine, State, encode};
 use crate::error::redact;
 use crate::limits::REBUILD_PAUSE;
-use crate::lock::lock;
+use crate::runner::SimulatedWork;
 use crate::snapshot::{OnUnreadable, lacks_room};
-use crate::{CopyStage, SimulatedWork, SnapshotData, StorageError};
+use crate::{CopyStage, SnapshotData, StorageError};
 
 /// A writer that discards its input, and fails once a size limit is exceeded.
 struct Room {
@@ -50,6 +51,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn fits_in(&self, bytes: u64) -> bool {
         if self.0.durability.is_some() {
             return self.check().is_ok();

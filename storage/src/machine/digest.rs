@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::Redacted;
-use quicraft_transport::openraft_010::portable_digest;
+use quicraft_transport::internal::portable_digest;
 use serde::Serialize;
 use tokio::sync::{OwnedRwLockReadGuard, watch};
 use tokio::time::{Instant, sleep};

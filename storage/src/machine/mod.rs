@@ -20,7 +20,7 @@ use openraft::type_config::alias::{
     DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
 use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend, RaftTypeConfig};
-use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
+use quicraft_transport::internal::{ValueForm, decode_value, encode_value, lock};
 use quicraft_transport::{GroupId, Redacted};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, SetOnce};
@@ -33,13 +33,11 @@ use self::reads::Reads;
 pub use self::state::{Checkpoint, Durable, State};
 use crate::error::redact;
 use crate::limits::{APPLY_ENTRIES_MAX, APPLY_INLINE_MAX};
-use crate::lock::lock;
 use crate::restart::RestartCheck;
-use crate::runner::catch_panic;
-use crate::shield::shield;
+use crate::runner::{SimulatedWork, catch_panic};
 use crate::short_work::Wakeups;
 use crate::snapshot::Contents;
-use crate::{Copies, CopyStage, SimulatedWork, SnapshotData, Snapshots, StorageError};
+use crate::{Copies, CopyStage, SnapshotData, Snapshots, StorageError};
 
 /// The state machine of one group, from [`Storage::group`](crate::Storage::group). May be cloned to
 /// obtain another handle to the same state.
@@ -179,6 +177,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn read_with_index<T>(
         &self,
         read: impl FnOnce(&S, u64) -> T,
@@ -189,22 +188,8 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         Ok(read(&applied.state, index.unwrap_or(0)))
     }
 
-    /// Reads like [`Machine::read`], for a function that may occasionally be slow. On a
-    /// multi-threaded runtime, other tasks keep running in the meantime.
-    ///
-    /// # Errors
-    ///
-    /// See [`Machine::read`].
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    pub async fn read_shielded<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, StorageError> {
-        self.read(|state| shield(|| read(state))).await
-    }
-
-    /// Reads like [`Machine::read_shielded`], but on a thread that concurrent reads share, which costs
-    /// much less. Slow reads get more threads, out of the [node's budget](crate::limits::READ_THREADS_MAX).
+    /// Reads like [`Machine::read`], but on a thread that concurrent reads share, for a function
+    /// that may be slow. Slow reads get more threads, up to `READ_THREADS_MAX` for the node.
     ///
     /// # Errors
     ///

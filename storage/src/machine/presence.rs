@@ -4,17 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::RaftTypeConfig;
-use quicraft_transport::descriptors::is_exhausted;
+use quicraft_transport::internal::descriptors::is_exhausted;
+use quicraft_transport::internal::lock;
 
 use super::{Machine, State};
-use crate::lock::lock;
 use crate::restart::{LostFile, RestartCheck};
 
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
     /// Returns whether the snapshot that a restart would load is missing or cannot be opened. Its header
     /// and its trailer are verified, but not its data. Waits for any snapshot that is being written.
     ///
-    /// A running node checks this [periodically](crate::limits::RESTART_CHECK_INTERVAL), and builds
+    /// A running node checks this periodically, and builds
     /// a new snapshot. Call this method just before you stop too, because only the state in memory
     /// can replace the file.
     ///

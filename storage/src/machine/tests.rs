@@ -15,10 +15,11 @@ use tokio::io::AsyncReadExt as _;
 
 use super::*;
 use crate::disk::simulated::{Crash, Simulated};
+use crate::disk_space::DiskSpace;
 use crate::log_store::{GroupLog, LogStoreError, LogStoreOptions};
 use crate::runner::Runner;
 use crate::snapshot::SnapshotDirectory;
-use crate::{DiskSpace, DiskWatch, Storage};
+use crate::{DiskWatch, Storage};
 
 openraft::declare_raft_types!(Types: D = String, R = u64);
 

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::GroupId;
-use quicraft_transport::descriptors::is_exhausted;
-use quicraft_transport::folder_lock::FolderLock;
+use quicraft_transport::internal::descriptors::is_exhausted;
+use quicraft_transport::internal::folder_lock::FolderLock;
+use quicraft_transport::internal::lock;
 use tokio::sync::OwnedMutexGuard;
 
 use super::file::{Contents, FileWriter, no_room};
 use super::memory::MemoryTurns;
 use crate::disk::Disk;
-use crate::lock::lock;
 use crate::progress::Meter;
 use crate::restart::{LostFile, RestartCheck, check_access};
 use crate::runner::Runner;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
+use quicraft_transport::internal::raft_limits::CODEC_INPUT_BYTES_MAX;
 
 use crate::SpaceClaim;
 use crate::disk::DiskFile;

@@ -5,7 +5,8 @@
 //! nodes may have two links.
 
 use clap::builder::RangedU64ValueParser;
-use quicraft_certs::{Audience, Authority, CredentialFiles, NodeId, Overwrite, StagedFiles};
+use quicraft_certs::internal::{Audience, Overwrite, StagedFiles};
+use quicraft_certs::{Authority, CredentialFiles, NodeId};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

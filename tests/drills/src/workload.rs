@@ -1,6 +1,6 @@
 //! Generates keys and values deterministically from a seed and a write number.
 
-use quicraft_manager::shard_hash;
+use quicraft_manager::internal::shard_hash;
 
 /// The writes of one run. Workloads with the same seed and sizes are identical.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

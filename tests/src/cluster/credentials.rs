@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use quicraft_certs::internal::NodeRequest;
 use quicraft_certs::{
     Authority, CertificateRequest, CredentialPem, CredentialSettings, Credentials, IssueOptions,
-    NodeCertificate, NodeIdentity, NodeRequest, Serial, WallClock,
+    NodeCertificate, NodeIdentity, Serial, WallClock,
 };
 use rustls::pki_types::UnixTime;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_manager::{NodeRecord, RaftManager, RaftManagerConfig};
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use quicraft_transport::{Dial, Incarnation, Roster, RosterEntry, Transport, TransportConfig};
 use tempfile::TempDir;
 use tokio::sync::watch;

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quicraft_transport::{PeerAddress, Resolver};
+use quicraft_transport::PeerAddress;
+use quicraft_transport::internal::Resolver;
 use tokio::time::sleep;
 
 use crate::lock;

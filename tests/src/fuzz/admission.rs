@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quicraft_transport::admission::{
+use quicraft_transport::close::{CloseClass, CloseCode};
+use quicraft_transport::internal::admission::{
     AdmissionRefusal, Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict,
 };
-use quicraft_transport::close::{CloseClass, CloseCode};
-use quicraft_transport::limits::{DRAINING_MAX, PROBE_INTERVAL, RETRY_AFTER};
+use quicraft_transport::internal::limits::{DRAINING_MAX, PROBE_INTERVAL, RETRY_AFTER};
 use tokio::time::Instant;
 
 use super::input::Input;

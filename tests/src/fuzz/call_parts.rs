@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quicraft_transport::RefusalCode;
-use quicraft_transport::fuzzing;
-use quicraft_transport::limits::{FORGEABLE_RETRY, REFUSAL_TEXT_BYTES_MAX};
+use quicraft_transport::internal::fuzzing;
+use quicraft_transport::internal::limits::{FORGEABLE_RETRY, REFUSAL_TEXT_BYTES_MAX};
 
 /// Parses `data` as the first body of a transfer.
 ///

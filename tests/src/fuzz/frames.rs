@@ -1,7 +1,7 @@
 //! Fuzzes the frame reader with an arbitrary byte stream, split at arbitrary points.
 
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::frame::{Frame, FrameAssembler, FrameError};
+use quicraft_transport::internal::frame::{Frame, FrameAssembler, FrameError};
 
 /// The body size limit. It is small so that the fuzzer produces bodies both under and over it.
 const BODY_BYTES_MAX: usize = 512;

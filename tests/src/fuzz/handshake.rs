@@ -2,12 +2,14 @@
 //! admission.
 
 use quicraft_certs::{ClusterName, NodeId};
-use quicraft_transport::admission::{
+use quicraft_transport::internal::admission::{
     Candidate, ConnectionId, LocalFacts, PeerFacts, PeerRecord, Rank, Standing, Verdict, screen,
 };
-use quicraft_transport::frame::{Confirm, Hello, Introduction, Versions, Welcome, raft_wire_of};
-use quicraft_transport::fuzzing::{HandshakeMessage, handshake_fields};
-use quicraft_transport::openraft_010::CODEC_ID;
+use quicraft_transport::internal::frame::{
+    Confirm, Hello, Introduction, Versions, Welcome, raft_wire_of,
+};
+use quicraft_transport::internal::fuzzing::{HandshakeMessage, handshake_fields};
+use quicraft_transport::internal::{Codec, RaftCodec};
 use tokio::time::Instant;
 
 /// The cluster name, the local node, and the node that the peer's certificate would name.
@@ -124,7 +126,7 @@ fn admit(
         cluster,
         cluster_uid: 7,
         versions: Versions::SPOKEN,
-        codec: CODEC_ID,
+        codec: RaftCodec::ID,
         raft_wire: raft_wire_of(low),
     };
     let facts = PeerFacts {

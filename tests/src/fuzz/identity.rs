@@ -3,9 +3,10 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use quicraft_certs::internal::{CertificateFacts, MAX_PRESENTED, recheck};
 use quicraft_certs::{
-    CertificateDer, CertificateFacts, ClusterName, MAX_PRESENTED, NodeIdentity, PeerCertificate,
-    PeerRole, Trust, TrustLimits, UnixTime, check, recheck,
+    CertificateDer, ClusterName, NodeIdentity, PeerCertificate, PeerRole, Trust, TrustLimits,
+    UnixTime, check,
 };
 
 /// The CA of the corpus and its CRL. The CA's key was discarded.

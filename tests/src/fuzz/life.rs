@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quicraft_transport::TransportConfig;
-use quicraft_transport::admission::{Candidate, ConnectionId, ProbeOutcome, Rank, Verdict};
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::connection_state::{
+use quicraft_transport::internal::admission::{
+    Candidate, ConnectionId, ProbeOutcome, Rank, Verdict,
+};
+use quicraft_transport::internal::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, ConnectionSettings, ConnectionState,
     ConnectionStateMachine, DialEnd, DialError, Ending,
 };
-use quicraft_transport::limits::DRAINING_MAX;
+use quicraft_transport::internal::limits::DRAINING_MAX;
 use tokio::time::Instant;
 
 use super::input::Input;

@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of each Raft message with arbitrary bytes.
 
-use quicraft_transport::fuzzing::{RaftMessage, encoded_again};
+use quicraft_transport::internal::fuzzing::{RaftMessage, encoded_again};
 
 use crate::raft::TypeConfig;
 

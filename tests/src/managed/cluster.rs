@@ -9,7 +9,7 @@ use quicraft_manager::{
     NodeStanding, RaftManager,
 };
 use quicraft_transport::Dial;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 
 use super::app::{Backup, Opened, TestApp};
 use super::spec::{ManagedSpec, orders};

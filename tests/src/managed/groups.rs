@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ReadPolicy;
+use quicraft_manager::internal::{GroupGoal, GroupStep};
 use quicraft_manager::{
-    GroupGoal, GroupName, GroupOperations as _, GroupRole, GroupStatus, GroupStep, Proposed,
-    RequestError, RequestOptions, StartGroupError,
+    GroupName, GroupOperations as _, GroupRole, GroupStatus, Proposed, RequestError,
+    RequestOptions, StartGroupError,
 };
 use quicraft_transport::GroupId;
 use tokio::time::sleep;

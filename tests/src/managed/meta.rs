@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use bytes::BytesMut;
 use quicraft_manager::{Meta, MetaCommand, MetaReply, MetaState};
 use quicraft_storage::{Checkpoint, State};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
 use crate::raft::Machine;

@@ -7,7 +7,7 @@ use openraft::Config;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{GroupName, RaftManagerConfig};
 use quicraft_transport::TransportConfig;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use quicraft_transport::openraft_010::{NodeIds, RaftTiming};
 
 use crate::switch::Conditions;

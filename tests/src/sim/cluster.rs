@@ -15,7 +15,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::type_config::alias::InstantOf;
 use quicraft_certs::{Authority, ClusterName, CredentialStore};
 use quicraft_manager::{GroupName, NodeRecord, RaftManagerConfig};
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
 use quicraft_transport::{GroupId, PeerAddress, Registration, ShutdownReport, Transport};
 

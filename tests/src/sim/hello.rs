@@ -2,8 +2,8 @@
 //! the transport never would.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quicraft_transport::frame::PROTOCOL_VERSION;
-use quicraft_transport::openraft_010::{Codec, RAFT_WIRE_VERSION, RaftCodec};
+use quicraft_transport::internal::frame::{PROTOCOL_VERSION, RAFT_WIRE_VERSION};
+use quicraft_transport::internal::{Codec, RaftCodec};
 
 /// The fields of a `Hello`. [`RawHello::new`] creates a valid one.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::Config;
 use quicraft_certs::WallClock;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use quicraft_transport::openraft_010::RaftTiming;
 use quicraft_transport::{Dial, PeerAddress, TransportConfig};
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quicraft_certs::CredentialStore;
-use quicraft_transport::frame::{Frame, FrameAssembler};
+use quicraft_transport::internal::frame::{Frame, FrameAssembler};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 

@@ -1,12 +1,14 @@
 //! Applies steps. This models the I/O code in `transport/src/link`, reduced to what the state
 //! machine can observe.
 
-use quicraft_transport::admission::{Candidate, ConnectionId, ProbeOutcome, Rank, Verdict};
 use quicraft_transport::close::{CloseClass, CloseCode};
-use quicraft_transport::connection_state::{
+use quicraft_transport::internal::admission::{
+    Candidate, ConnectionId, ProbeOutcome, Rank, Verdict,
+};
+use quicraft_transport::internal::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, DialEnd, DialError, Ending,
 };
-use quicraft_transport::limits::{DRAINING_MAX, PROBE_INTERVAL, RETRY_AFTER};
+use quicraft_transport::internal::limits::{DRAINING_MAX, PROBE_INTERVAL, RETRY_AFTER};
 use tokio::time::Instant;
 
 use crate::steps::Action;

@@ -1,7 +1,7 @@
 //! The invariants that must hold in every state and across every step, and the check that a state
 //! reaches quiescence under a fair schedule once the faults end.
 
-use quicraft_transport::connection_state::ConnectionState;
+use quicraft_transport::internal::connection_state::ConnectionState;
 
 use crate::steps::{Action, Kind};
 use crate::world::{

@@ -1,5 +1,5 @@
 //! Model checking of the link lifecycle. The pure state machine in
-//! `quicraft_transport::connection_state` runs at both ends of a pair, and an explorer controls
+//! `quicraft_transport::internal::connection_state` runs at both ends of a pair, and an explorer controls
 //! everything between them.
 //!
 //! A state (`World`) holds two processes (plus, optionally, a clone of the larger node), their

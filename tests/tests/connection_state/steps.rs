@@ -1,6 +1,6 @@
 //! The steps of the model, and which of them are possible in a state with its remaining budget.
 
-use quicraft_transport::connection_state::ConnectionState;
+use quicraft_transport::internal::connection_state::ConnectionState;
 
 use crate::world::{
     ACCEPTOR, BASE, CLONE, Control, DIALER, DRAIN, DialTask, IDLE, LARGER, Outcome, SMALLER,

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quicraft_transport::admission::{Candidate, ConnectionId, Rank};
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::connection_state::{
+use quicraft_transport::internal::admission::{Candidate, ConnectionId, Rank};
+use quicraft_transport::internal::connection_state::{
     Adoption, ConnectionAction, ConnectionEvent, ConnectionSettings, ConnectionState,
     ConnectionStateMachine, DialEnd, DialError, Ending,
 };

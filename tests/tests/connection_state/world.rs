@@ -4,9 +4,9 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use quicraft_transport::admission::ConnectionId;
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::connection_state::{
+use quicraft_transport::internal::admission::ConnectionId;
+use quicraft_transport::internal::connection_state::{
     ConnectionEvent, ConnectionSettings, ConnectionStateMachine,
 };
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Adaptive timing: timeouts that follow the network, and idle groups that sleep.
 
+use quicraft_transport::internal::raft_limits::APPEND_COMMIT_DELAY_MAX;
 use quicraft_transport::openraft_010::RaftTiming;
-use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
 use quicraft_transport::{Lane, TransportConfig};
 
 use tokio::task::JoinSet;

@@ -1,7 +1,7 @@
 //! Nodes find each other after they have moved to new addresses, or missed a membership change.
 
 use quicraft_manager::health::Reason;
-use quicraft_manager::health::limits::LINK_WAIT_MAX;
+use quicraft_manager::internal::health_limits::LINK_WAIT_MAX;
 
 use super::*;
 

@@ -4,8 +4,8 @@
 use std::future::poll_fn;
 use std::pin::pin;
 
+use quicraft_transport::internal::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use quicraft_transport::link::CallLane;
-use quicraft_transport::openraft_010::limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
 use quicraft_transport::{CallError, Lane, RefusalCode};
 use tokio::task::JoinSet;
 

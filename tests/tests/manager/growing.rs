@@ -2,6 +2,7 @@
 //! request.
 
 use openraft::SnapshotPolicy;
+use quicraft_manager::internal::ASK_TIMEOUT;
 use quicraft_transport::openraft_010::NodeIds;
 
 use super::*;
@@ -134,7 +135,7 @@ async fn attempt_to_join_does_not_hide_a_removal() {
     let manager = cluster.manager(4);
     within(manager.excluded()).await.unwrap();
 
-    sleep(2 * cluster.spec.manager.ask_timeout).await;
+    sleep(2 * ASK_TIMEOUT).await;
     let formed = manager.wait_for_cluster_formation(SECOND).await;
     assert_matches!(formed, Err(ClusterError::Gone { node: 4, .. }));
 }

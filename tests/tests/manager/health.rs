@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quicraft_manager::health::limits::DISK_STALL_MAX;
-use quicraft_manager::health::{DiskSpace, DiskWatch, Health, Reason};
+use quicraft_manager::health::{DiskWatch, Health, Reason};
+use quicraft_manager::internal::DiskSpace;
+use quicraft_manager::internal::health_limits::DISK_STALL_MAX;
 
 use super::*;
 

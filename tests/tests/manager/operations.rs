@@ -1,5 +1,6 @@
 //! Recorded operations: they are listed, can be cancelled, and keep the groups tolerant of failures.
 
+use quicraft_manager::internal::ASK_TIMEOUT;
 use quicraft_manager::operations::{OperationStatus, Outcome};
 
 use super::killed_changes::Breakpoints;
@@ -237,10 +238,7 @@ async fn repair_waits_for_the_links_of_a_dead_node_but_not_of_a_running_one() {
     let lost = [failed].into();
     let (refusal, took) = timed(cluster.manager(1).plan_repair(&lost, None, soon())).await;
     assert_says(refusal.unwrap_err(), "is still connected");
-    assert!(
-        took < 2 * cluster.manager(1).config().ask_timeout,
-        "{took:?}"
-    );
+    assert!(took < 2 * ASK_TIMEOUT, "{took:?}");
 
     cluster.crash_all(&[failed]);
     let manager = cluster.manager(1);

@@ -1,8 +1,9 @@
 //! The manager tracks the lowest application release in the cluster as nodes are upgraded, added
 //! and removed.
 
-use quicraft_manager::{Inspector, MetaCommand, MetaReply, MetaState};
-use quicraft_transport::frame::{PROTOCOL_VERSION, Versions};
+use quicraft_manager::internal::Inspector;
+use quicraft_manager::{MetaCommand, MetaReply, MetaState};
+use quicraft_transport::internal::frame::{PROTOCOL_VERSION, Versions};
 use tokio::sync::broadcast::Receiver;
 
 use super::*;

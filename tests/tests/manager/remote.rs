@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use quicraft_transport::limits::FRAME_BODY_BYTES_MAX;
+use quicraft_transport::internal::limits::FRAME_BODY_BYTES_MAX;
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{Lane, Refusal, RefusalCode, Registration};
 

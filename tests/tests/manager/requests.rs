@@ -1,7 +1,8 @@
 //! Proposals and reads on any node find the leader, wait for one if necessary, and never run twice.
 
 use futures_util::future::try_join_all;
-use quicraft_transport::limits::ENTRY_BYTES_MAX;
+use quicraft_manager::internal::{RETRY_MAX, RETRY_MIN};
+use quicraft_transport::internal::limits::ENTRY_BYTES_MAX;
 use quicraft_transport::link::CallLane;
 use quicraft_transport::{CallError, RefusalCode};
 
@@ -50,8 +51,7 @@ async fn proposal_waits_for_the_next_leader_and_is_applied_once() {
     let (alone, took) = timed(cluster.propose(leader, "lost", once())).await;
     assert_matches!(alone, Err(it) if it.is_retryable() && !it.is_unknown());
     // It makes no attempt for which less than the shortest retry delay would remain.
-    let retry_min = quicraft_manager::RaftManagerConfig::default().retry_min;
-    assert!((LIMIT - retry_min..=LIMIT).contains(&took), "{took:?}");
+    assert!((LIMIT - RETRY_MIN..=LIMIT).contains(&took), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,7 +122,7 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
     assert!(read.unwrap() >= first);
     assert_ne!(write.unwrap().leader, leader);
     assert_matches!(local, Err(RequestError::Stopped { .. }));
-    assert!(failed_at <= stopped_at + cluster.spec.manager.retry_max);
+    assert!(failed_at <= stopped_at + RETRY_MAX);
 }
 
 /// A new leader is elected long before the link to the old one times out. As soon as the new leader

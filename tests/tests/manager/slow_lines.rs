@@ -10,11 +10,6 @@ use crate::zones::{adaptive, led_by, preferring};
 async fn led_by_first_node(balances_leaders: bool) -> ManagedCluster {
     let mut spec = adaptive("abc", 3, 1);
     spec.conditions = Conditions::delayed(MS);
-    if std::env::var("OLD").is_ok() {
-        for n in 1..=3 {
-            spec.versions.insert(n, Versions::new(9, 9).unwrap());
-        }
-    } // TEMP
     spec.manager.balances_leaders = balances_leaders;
     let cluster = preferring(spec, "a").await;
     until!(led_by(&cluster, 1));
@@ -40,12 +35,8 @@ async fn offer(cluster: &ManagedCluster, seconds: u64) -> usize {
         let options = RequestOptions::until(after(SECOND));
         writes.spawn(async move { replica.submit("x".repeat(8 << 10), options).await.is_ok() });
         sleep(25 * MS).await;
-        if number % 40 == 0 {
-            print!("{:?} ", cluster.leader_of(0).unwrap_or(0));
-        } // TEMP
     }
     let outcomes = writes.join_all().await;
-    println!("ok {}", outcomes.iter().filter(|x| **x).count()); // TEMP
     outcomes.into_iter().filter(|&is_ok| is_ok).count()
 }
 

@@ -6,7 +6,8 @@ use std::task::Poll;
 use futures_util::stream;
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
-use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftService};
+use quicraft_transport::internal::RaftService;
+use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };

@@ -1,7 +1,7 @@
 //! How a node responds to malformed input from a peer with a valid certificate. Invalid `Hello`
 //! messages are covered in `wrong/hellos.rs`.
 
-use quicraft_transport::frame::{Frame, FrameKind, HEADER_BYTES, Lane};
+use quicraft_transport::internal::frame::{Frame, FrameKind, HEADER_BYTES, Lane};
 use quinn::{Connection, RecvStream, SendStream};
 
 use crate::*;

@@ -1,7 +1,7 @@
 //! Either end may dial. Reachability in one direction is enough, and simultaneous dials produce one
 //! link.
 
-use quicraft_transport::limits::DRAIN_LIMIT;
+use quicraft_transport::internal::limits::DRAIN_LIMIT;
 
 use crate::*;
 

@@ -2,8 +2,8 @@
 //! limits of a shared stream. A scripted peer plays the other end.
 
 use quicraft_transport::LinkEnd;
-use quicraft_transport::frame::{Frame, FrameAssembler, FrameKind, HEADER_BYTES, Lane};
-use quicraft_transport::limits::{
+use quicraft_transport::internal::frame::{Frame, FrameAssembler, FrameKind, HEADER_BYTES, Lane};
+use quicraft_transport::internal::limits::{
     CALL_ANSWERS_MAX, CALL_SHARED_BYTES_MAX, CALLS_IN_FLIGHT_MAX, FRAME_BODY_BYTES_MAX,
     REPLY_BUDGET_BYTES, REPLY_FREE_BYTES_MAX, REPLY_TAKEN_LIMIT,
 };

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io::IoSliceMut;
 
-use quicraft_transport::limits::STREAMS_MAX;
+use quicraft_transport::internal::limits::STREAMS_MAX;
 use quinn::udp::{RecvMeta, Transmit};
 
 use crate::*;

@@ -1,6 +1,6 @@
 //! Commit latency when the nodes are far apart.
 
-use quicraft_transport::limits::ENTRY_BYTES_MAX;
+use quicraft_transport::internal::limits::ENTRY_BYTES_MAX;
 
 use crate::*;
 

@@ -4,8 +4,8 @@
 use std::fs;
 
 use quicraft_transport::RestoreState;
-use quicraft_transport::frame::Versions;
-use quicraft_transport::limits::AGE_INTERVAL;
+use quicraft_transport::internal::frame::Versions;
+use quicraft_transport::internal::limits::AGE_INTERVAL;
 
 use crate::*;
 

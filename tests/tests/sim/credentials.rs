@@ -1,9 +1,10 @@
 //! Changing credentials while links are up. A peer that is no longer trusted is disconnected within
 //! a second, and a rotation fails no call.
 
+use quicraft_certs::internal::{AuthorityOptions, CRL_NOTICE};
 use quicraft_certs::{
-    Authority, AuthorityOptions, CRL_NOTICE, CredentialSettings, CredentialStore, Credentials,
-    CrlStage, IssuedNode, Serial, UnixTime, WallClock,
+    Authority, CredentialSettings, CredentialStore, Credentials, CrlStage, IssuedNode, Serial,
+    UnixTime, WallClock,
 };
 use quicraft_transport::LinkStatus;
 

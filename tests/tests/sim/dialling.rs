@@ -1,7 +1,7 @@
 //! Dialling peers on demand, and dialling many peers concurrently.
 
 use quicraft_transport::Dial;
-use quicraft_transport::limits::HANDSHAKES_SOFT_MAX;
+use quicraft_transport::internal::limits::HANDSHAKES_SOFT_MAX;
 
 use crate::*;
 

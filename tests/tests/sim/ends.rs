@@ -9,7 +9,7 @@ use openraft::testing::log_id;
 use openraft::type_config::alias::EntryOf;
 use openraft::{BasicNode, RaftNetworkFactory, Vote};
 use quicraft_transport::LinkEnd;
-use quicraft_transport::frame::{Frame, FrameKind, Lane};
+use quicraft_transport::internal::frame::{Frame, FrameKind, Lane};
 use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
 use quicraft_transport::service::{

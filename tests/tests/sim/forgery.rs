@@ -3,7 +3,8 @@
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft09::Vote;
 use quicraft_tests::raft09::{Config09, Log09, Machine09, config09, storage09};
-use quicraft_transport::openraft_010::{Codec, MemorySnapshots, RaftCodec, RaftFactory};
+use quicraft_transport::internal::{Codec, RaftCodec};
+use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory};
 use quicraft_transport::{openraft_09, openraft_010};
 
 use crate::*;

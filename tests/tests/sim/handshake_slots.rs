@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 
-use quicraft_transport::limits::{
+use quicraft_transport::internal::limits::{
     HANDSHAKE_LIMIT, HANDSHAKES_HARD_MAX, HANDSHAKES_PER_SOURCE_MAX, HANDSHAKES_RESERVED,
     HANDSHAKES_SOFT_MAX, HELLOS_PENDING_MAX, HELLOS_PER_NODE_MAX,
 };

@@ -1,7 +1,7 @@
 //! Lanes are isolated from each other: heartbeats get through whatever else the link carries.
 
 use futures_util::stream::FuturesUnordered;
-use quicraft_transport::limits::LINK_WINDOW_BYTES_MAX;
+use quicraft_transport::internal::limits::LINK_WINDOW_BYTES_MAX;
 use tokio::time::interval;
 
 use crate::*;

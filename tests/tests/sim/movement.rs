@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use quicraft_transport::limits::RETRY_AFTER;
+use quicraft_transport::internal::limits::RETRY_AFTER;
 use quicraft_transport::{PeerAddress, TransportConfig};
 
 use crate::*;

@@ -97,7 +97,7 @@ async fn empty_directory_is_refused_after_any_number_of_starts() {
     cluster.stop(2, SECOND).await;
     let volume = cluster.host(2).back_up();
     cluster.host(2).wipe();
-    for _ in 0..quicraft_transport::limits::ANCESTORS_MAX + 3 {
+    for _ in 0..quicraft_transport::internal::limits::ANCESTORS_MAX + 3 {
         cluster.restart(2).await;
         let refusal = || cluster.node(2).link(1).last_refusal;
         until!(refusal().is_some_and(|refusal| refusal.reason == "STALE_INCARNATION"));

@@ -2,7 +2,7 @@
 
 use quicraft_certs::{Authority, CredentialSettings, CredentialStore, IssuedNode, Serial};
 use quicraft_tests::directory::copied;
-use quicraft_transport::limits::ANCESTORS_MAX;
+use quicraft_transport::internal::limits::ANCESTORS_MAX;
 use quicraft_transport::{Incarnation, LinkStatus};
 use tempfile::TempDir;
 

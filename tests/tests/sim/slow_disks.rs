@@ -1,7 +1,7 @@
 //! A slow or hanging disk in one group does not affect other groups.
 
 use futures_util::future::select_all;
-use quicraft_transport::limits::SNAPSHOT_STREAMS_MAX;
+use quicraft_transport::internal::limits::SNAPSHOT_STREAMS_MAX;
 use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::service::{CallContext, Service};
 

@@ -2,8 +2,8 @@
 //! progress for its stall limit.
 
 use futures_util::join;
-use quicraft_transport::frame::Lane;
-use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
+use quicraft_transport::internal::frame::Lane;
+use quicraft_transport::internal::limits::CALL_SHARED_BYTES_MAX;
 use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,

@@ -10,7 +10,7 @@ use openraft::storage::Snapshot;
 use openraft::testing::log_id;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{BasicNode, RaftNetworkFactory, SnapshotMeta, Vote};
-use quicraft_transport::openraft_010::limits::PARTIAL_SNAPSHOT_AGE_MAX;
+use quicraft_transport::internal::raft_limits::PARTIAL_SNAPSHOT_AGE_MAX;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork, SnapshotIo};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use quicraft_transport::frame::{Frame, FrameKind, Lane};
+use quicraft_transport::internal::frame::{Frame, FrameKind, Lane};
 
 use crate::*;
 

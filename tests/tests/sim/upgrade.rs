@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use quicraft_transport::close::CloseClass;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use tokio::sync::broadcast::Receiver;
 
 use crate::*;

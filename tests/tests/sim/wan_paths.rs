@@ -4,8 +4,8 @@
 use std::pin::pin;
 
 use futures_util::future::{AbortHandle, abortable};
-use quicraft_transport::frame::Lane;
-use quicraft_transport::limits::SNAPSHOT_STREAMS_MAX;
+use quicraft_transport::internal::frame::Lane;
+use quicraft_transport::internal::limits::SNAPSHOT_STREAMS_MAX;
 
 use crate::*;
 

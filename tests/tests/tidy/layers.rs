@@ -98,7 +98,7 @@ fn blocking_work_starts_in_one_place() {
         code.contains(".spawn_blocking")
             || code.contains("tokio::") && code.contains("spawn_blocking")
     };
-    let advice = "use quicraft_transport::task::spawn_blocking";
+    let advice = "use quicraft_transport::internal::task::spawn_blocking";
     let mut found = code_matching(&LIBRARIES, is_direct, advice);
     found.retain(|message| !message.starts_with("transport/src/task.rs:"));
     assert_none(found);

@@ -10,7 +10,7 @@ const MIB: u64 = 1 << 20;
 /// Returns the constants in a limits file, with their values formatted as in SECURITY.md.
 fn limits(source: &Source) -> BTreeMap<String, String> {
     let code: Vec<_> = source.code().map(|(_, line)| line).collect();
-    let code = code.join(" ");
+    let code = code.join(" ").replace("pub(crate) const ", "pub const ");
     let mut numbers = BTreeMap::from([("KIB".to_owned(), KIB), ("MIB".to_owned(), MIB)]);
     let mut shown = BTreeMap::new();
     for declaration in code.split("pub const ").skip(1) {

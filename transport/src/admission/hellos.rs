@@ -9,7 +9,7 @@ use quicraft_identity::NodeId;
 /// Counts the connections that have completed TLS but whose `Hello` message has not been checked
 /// yet.
 #[derive(Debug)]
-pub struct Hellos {
+pub(crate) struct Hellos {
     max: usize,
     of_node_max: usize,
     all: usize,
@@ -20,7 +20,7 @@ pub struct Hellos {
 
 impl Hellos {
     /// Creates a counter that allows `max` pending connections in total and `of_node_max` per node.
-    pub fn new(max: usize, of_node_max: usize) -> Self {
+    pub(crate) fn new(max: usize, of_node_max: usize) -> Self {
         Self {
             max,
             of_node_max,
@@ -32,7 +32,7 @@ impl Hellos {
     /// Counts one more pending connection from `node`. Returns `false` if that would exceed a
     /// limit.
     #[must_use = "call `give_back` only if this returned `true`"]
-    pub fn take(&mut self, node: NodeId) -> bool {
+    pub(crate) fn take(&mut self, node: NodeId) -> bool {
         let of_node = self.of_node.get(&node).copied().unwrap_or(0);
         if self.all >= self.max || of_node >= self.of_node_max {
             return false;
@@ -45,7 +45,7 @@ impl Hellos {
 
     /// Stops counting one pending connection from `node`. Call this after the connection's `Hello`
     /// has been checked or the connection has ended.
-    pub fn give_back(&mut self, node: NodeId) {
+    pub(crate) fn give_back(&mut self, node: NodeId) {
         let Some(of_node) = self.of_node.get_mut(&node) else {
             return;
         };

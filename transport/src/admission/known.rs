@@ -14,7 +14,7 @@ use quicraft_identity::NodeId;
 /// earlier addresses from the same source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum Learned {
+pub(crate) enum Learned {
     /// The roster lists the address.
     Listed,
     /// A name in the roster resolved to the address during the last dial.
@@ -33,7 +33,7 @@ impl Learned {
 /// [`ADDRESSES_MAX`](crate::limits::ADDRESSES_MAX) listed addresses,
 /// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) resolved addresses and one link address.
 #[derive(Debug, Default)]
-pub struct KnownAddresses {
+pub(crate) struct KnownAddresses {
     by_peer: HashMap<(NodeId, Learned), Vec<IpAddr>>,
     /// The number of times that each IP address appears in `by_peer`.
     count: HashMap<IpAddr, usize>,
@@ -42,7 +42,7 @@ pub struct KnownAddresses {
 impl KnownAddresses {
     /// Stores a peer's IP addresses from one source, such as the roster or DNS. They replace the
     /// peer's earlier addresses from that source.
-    pub fn learn(
+    pub(crate) fn learn(
         &mut self,
         node: NodeId,
         learned: Learned,
@@ -67,14 +67,14 @@ impl KnownAddresses {
     }
 
     /// Removes all addresses of a peer that is no longer admitted.
-    pub fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         for learned in Learned::ALL {
             self.learn(node, learned, []);
         }
     }
 
     /// Returns whether `address` belongs to a known peer.
-    pub fn contains(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.count.contains_key(&address.to_canonical())
     }
 

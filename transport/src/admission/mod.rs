@@ -20,12 +20,12 @@ mod release;
 mod screen;
 mod slots;
 
-pub use hellos::Hellos;
-pub use known::{KnownAddresses, Learned};
+pub(crate) use hellos::Hellos;
+pub(crate) use known::{KnownAddresses, Learned};
 pub(crate) use lineage::Lineage;
 pub use proof::AuthenticatedNode;
 pub use record::{Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict};
 pub(crate) use release::lowest_release;
 pub(crate) use screen::check_required_version;
 pub use screen::{AdmissionRefusal, LocalFacts, PeerFacts, Screened, Standing, screen};
-pub use slots::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, receive};
+pub(crate) use slots::{Knock, Place, PlaceLimits, Places, Reception};

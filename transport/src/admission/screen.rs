@@ -34,6 +34,7 @@ pub enum Standing {
 impl Standing {
     /// Returns the close code with which to refuse the node, or `None` if the node is a member. The
     /// node's key is not checked.
+    #[doc(hidden)]
     pub const fn bars(self) -> Option<CloseCode> {
         match self {
             Self::Member { .. } => None,

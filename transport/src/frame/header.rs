@@ -8,7 +8,7 @@ use crate::{GroupId, TraceContext};
 pub const HEADER_BYTES: usize = 32;
 
 /// Size in bytes of the trace context that follows the header when the trace flag is set.
-pub const TRACE_BYTES: usize = 24;
+pub(crate) const TRACE_BYTES: usize = 24;
 
 const FLAG_TRACE: u16 = 0x0001;
 

@@ -12,11 +12,11 @@ mod versions;
 mod golden;
 
 pub use assembler::FrameAssembler;
-#[doc(hidden)]
-pub use handshake::HandshakeMessage;
-pub use handshake::{Ages, Confirm, HandshakeError, Hello, Introduction, LastMet, Welcome};
+pub use handshake::{
+    Ages, Confirm, HandshakeError, HandshakeMessage, Hello, Introduction, LastMet, Welcome,
+};
 pub(crate) use handshake::{HANDSHAKE_PREFIX_BYTES, handshake_length};
 pub(crate) use header::{CONTROL_PRIORITY, SHARED_CALLS_PRIORITY};
-pub use header::{Frame, FrameError, FrameHeader, FrameKind, HEADER_BYTES, Lane, TRACE_BYTES};
+pub use header::{Frame, FrameError, FrameHeader, FrameKind, HEADER_BYTES, Lane};
 pub(crate) use versions::has_ages;
-pub use versions::{PROTOCOL_VERSION, Versions, raft_wire_of};
+pub use versions::{PROTOCOL_VERSION, RAFT_WIRE_VERSION, Versions, raft_wire_of};

@@ -5,6 +5,13 @@
 /// All protocol changes between two releases share one version. PROTOCOL.md lists them.
 pub const PROTOCOL_VERSION: u16 = 10;
 
+/// The version of the Raft message format. Each protocol version has one such format, and this is
+/// the format for the highest protocol version that this build supports.
+///
+/// Each node sends this number in the handshake. A peer that uses a different message format for
+/// the same protocol version is refused.
+pub const RAFT_WIRE_VERSION: u16 = raft_wire_of(PROTOCOL_VERSION);
+
 /// Returns the version of the Raft message format that belongs to a protocol version. The two
 /// version numbers are always equal, so changing the Raft message format requires a new protocol
 /// version, and vice versa.

@@ -146,6 +146,7 @@ impl Incarnation {
     /// Returns [`IncarnationError::Malformed`] if a different ID is already stored on disk, `Io` if
     /// the ID cannot be written, or `ShutDown` if the transport has been shut down. An incarnation
     /// that is not persisted never fails, and replaces any previous ID.
+    #[doc(hidden)]
     pub fn set_cluster_uid(&mut self, uid: u128) -> Result<(), IncarnationError> {
         if self.cluster_uid == uid {
             return Ok(());

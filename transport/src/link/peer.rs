@@ -38,9 +38,8 @@ pub enum CallLane {
     Control,
     /// The lane for ordinary calls. Dropping a call cancels it on the peer immediately.
     ///
-    /// Calls with a body of at most [`CALL_SHARED_BYTES_MAX`](crate::limits::CALL_SHARED_BYTES_MAX)
-    /// share one stream, where a large reply delays the replies after it. Each larger call uses a
-    /// stream of its own.
+    /// Calls with a body of at most 16 KiB share one stream, where a large reply delays the replies
+    /// after it. Each larger call uses a stream of its own.
     Call,
 }
 
@@ -181,6 +180,7 @@ impl Peer {
     /// # Cancel safety
     ///
     /// See [`Peer::snapshot_stream`].
+    #[doc(hidden)]
     pub async fn snapshot_chunks<S>(
         &self,
         request: Request,
@@ -244,6 +244,7 @@ impl Peer {
 
     /// Returns the lowest round-trip time seen on the link's current path, or `None` if there is no
     /// link. This reflects the distance to the peer regardless of load.
+    #[doc(hidden)]
     pub fn min_rtt(&self) -> Option<Duration> {
         self.state.usable().map(|link| link.quic.min_rtt())
     }

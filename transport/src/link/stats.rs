@@ -315,8 +315,7 @@ pub struct LinkStatus {
     /// this node.
     ///
     /// The count includes Call streams that stay open between calls. These are the stream that
-    /// small calls share, and up to [`CALL_STREAMS_IDLE_MAX`](crate::limits::CALL_STREAMS_IDLE_MAX)
-    /// idle streams for large calls.
+    /// small calls share, and up to 64 idle streams for large calls.
     pub peer_streams: usize,
     /// The number of append streams that the peer has open on the link. The peer has one such
     /// stream for each group in which it has recently replicated entries to this node. These

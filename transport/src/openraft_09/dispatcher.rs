@@ -90,7 +90,7 @@ where
 /// A [`Service`] that passes incoming RPCs to one group's `Raft`.
 ///
 /// Appends arrive on append streams, snapshots on snapshot streams, and all other RPCs as calls.
-pub struct RaftService<C: RaftTypeConfig, S: SnapshotIo> {
+pub(crate) struct RaftService<C: RaftTypeConfig, S: SnapshotIo> {
     raft: Raft<C>,
     dispatcher: Arc<Dispatcher<Ids<C::NodeId>, S>>,
     /// Completes once `raft` may vote, or has been shut down.
@@ -99,26 +99,11 @@ pub struct RaftService<C: RaftTypeConfig, S: SnapshotIo> {
 
 impl<C, S> RaftService<C, S>
 where
-    C: RaftTypeConfig<NodeId = u64>,
-    S: SnapshotIo<Data = C::SnapshotData>,
-{
-    /// Creates a service that passes the incoming RPCs of `group` to `raft`. Incoming snapshots are
-    /// stored through `snapshots`.
-    ///
-    /// The service raises its events on the transport that `handle` refers to. Use [`serve`] to
-    /// create and register a service in one step.
-    pub fn new(handle: &TransportHandle, group: GroupId, raft: Raft<C>, snapshots: S) -> Self {
-        Self::with_ids(handle, group, raft, snapshots, NodeIds::same())
-    }
-}
-
-impl<C, S> RaftService<C, S>
-where
     C: RaftTypeConfig,
     S: SnapshotIo<Data = C::SnapshotData>,
 {
     /// Creates a service for an application whose node IDs differ from those in the certificates.
-    pub fn with_ids(
+    pub(crate) fn with_ids(
         handle: &TransportHandle,
         group: GroupId,
         raft: Raft<C>,

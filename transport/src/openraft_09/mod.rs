@@ -2,7 +2,7 @@
 //!
 //! Use [`RaftFactory`] as each group's network, and call [`serve`] to handle incoming RPCs. The
 //! factory creates a [`RaftNetwork`] for each peer, which encodes requests and sends them on a lane
-//! of the link. On the peer, a [`RaftService`] decodes them and passes them to openraft.
+//! of the link. On the peer, a service decodes them and passes them to openraft.
 //!
 //! Groups on 0.9 and on [`openraft_010`](crate::openraft_010) can share a link, but all nodes in
 //! one group must use the same openraft version. Each version has its own method numbers, and a
@@ -65,7 +65,7 @@ pub use openraft09 as openraft;
 
 pub use self::{
     beside::{BesideFactory, BesideNetwork},
-    dispatcher::{RaftService, serve, serve_with_ids},
+    dispatcher::{serve, serve_with_ids},
     factory::RaftFactory,
     machine_snapshots::{StateMachineSnapshotSink, StateMachineSnapshots},
     network::RaftNetwork,

@@ -23,9 +23,9 @@ impl TransportHandle {
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::TooLong`] with the size and the limit,
-    /// [`CodecError::UnwrittenField`] if a field has `skip_serializing`, or another error of
-    /// [`ValueEncoder::encode`](crate::openraft_010::ValueEncoder::encode).
+    /// Returns [`CodecError::TooLong`] with the size and the limit, [`CodecError::UnwrittenField`]
+    /// if a field has `skip_serializing`, or another [`CodecError`] if the command cannot be
+    /// encoded, or would change when it is decoded.
     ///
     /// [`replicated_entry_bytes_max`]: crate::TransportConfig::replicated_entry_bytes_max
     pub fn check_command<D: Serialize + DeserializeOwned>(

@@ -22,7 +22,7 @@ use super::wire::{
     transfer_length,
 };
 use crate::link::{Peer, Request};
-use crate::raft_limits::SNAPSHOT_OFFER_INTERVAL;
+use crate::raft_limits::{SNAPSHOT_OFFER_INTERVAL, SNAPSHOT_STALL_LIMIT};
 use crate::{CallError, NodeId, RefusalCode, SnapshotDirection};
 
 /// The state of one outgoing snapshot.
@@ -78,14 +78,13 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     limit: Duration,
     head: impl Fn(u64, u64) -> H,
 ) -> Result<C::Vote, CallFailure> {
-    let configured_limit = client.handle.config().snapshot_stall_limit;
     let sending = SnapshotSending::<C, _, _> {
         client,
         peer: client.peer()?,
         vote,
         last_log_id,
         head,
-        stall_limit: client.stall_limit(configured_limit.max(limit)),
+        stall_limit: client.stall_limit(SNAPSHOT_STALL_LIMIT.max(limit)),
     };
 
     let mut attempt = Attempt::<S> {

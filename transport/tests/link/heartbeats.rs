@@ -12,7 +12,7 @@ use openraft::raft::AppendResult;
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory};
 use quicraft_transport::Event;
-use quicraft_transport::frame::Lane;
+use quicraft_transport::internal::frame::Lane;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork};
 use tokio::sync::watch;
 

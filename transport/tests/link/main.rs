@@ -27,7 +27,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use quicraft_certs::{Authority, ClusterName, CredentialStore};
-use quicraft_transport::limits::{
+use quicraft_transport::internal::Resolver;
+use quicraft_transport::internal::limits::{
     CALLS_IN_FLIGHT_MAX, CONTROL_QUEUE_FRAMES_MAX, ENTRY_BYTES_MAX, GROUP_CALLS_MAX,
     SESSION_REQUESTS_MAX, SNAPSHOT_STREAMS_MAX,
 };
@@ -36,8 +37,8 @@ use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
 };
 use quicraft_transport::{
-    CallError, GroupId, LinkState, NodeId, PeerAddress, Refusal, RefusalCode, Registration,
-    Resolver, Roster, RosterEntry, Transport, TransportBuilder, TransportConfig, UnreachableReason,
+    CallError, GroupId, LinkState, NodeId, PeerAddress, Refusal, RefusalCode, Registration, Roster,
+    RosterEntry, Transport, TransportBuilder, TransportConfig, UnreachableReason,
 };
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};

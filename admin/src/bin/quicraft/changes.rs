@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quicraft_admin::overview::Overview;
+use quicraft_admin::internal::overview::Overview;
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::Zone;
-use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use reqwest::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

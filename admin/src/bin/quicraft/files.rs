@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use quicraft_admin::backup::{self, contents, describe, is_standard_stream, print_written};
+use quicraft_admin::backup::{self, contents, describe, print_written};
+use quicraft_admin::internal::is_standard_stream;
 use quicraft_manager::backup::{BackupProgress, BackupSummary};
 use serde_json::{Value, json};
 

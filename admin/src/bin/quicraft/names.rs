@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quicraft_admin::overview::{GroupSeen, Overview};
+use quicraft_admin::internal::overview::{GroupSeen, Overview};
 use quicraft_manager::GroupName;
 
 use crate::session::{Failure, list};

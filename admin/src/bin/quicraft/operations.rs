@@ -4,7 +4,7 @@
 //! description of each operation. This module therefore parses the descriptions to find the
 //! operation of its request.
 
-use quicraft_admin::overview::OperationState;
+use quicraft_admin::internal::overview::OperationState;
 use quicraft_manager::health::Labelled;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};

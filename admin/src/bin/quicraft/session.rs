@@ -7,7 +7,7 @@ use std::time::Duration;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use quicraft_admin::backup::FileError;
-use quicraft_admin::overview::Overview;
+use quicraft_admin::internal::overview::Overview;
 use quicraft_admin::{Client, ClientError};
 use reqwest::Method;
 use serde::Serialize;

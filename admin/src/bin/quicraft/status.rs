@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quicraft_admin::approximately;
-use quicraft_admin::diagnosis::{DiagnosedOverview, Diagnosis, Finding, Severity};
-use quicraft_admin::overview::{CopySeen, GroupSeen, NodeSeen, OperationSeen, Overview};
+use quicraft_admin::internal::approximately;
+use quicraft_admin::internal::diagnosis::{DiagnosedOverview, Diagnosis, Finding, Severity};
+use quicraft_admin::internal::overview::{CopySeen, GroupSeen, NodeSeen, OperationSeen, Overview};
 use serde_json::Value;
 use textwrap::{Options, WordSplitter};
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quicraft_identity::CredentialPart;
+use quicraft_identity::internal::approximately;
 use quicraft_manager::health::{CredentialExpiry, CrlInUse, Labelled};
 
 use super::{Cause, nodes_by};
-use crate::approximately;
 use crate::diagnosis::effects::Effect;
 use crate::diagnosis::reported::ReportedError;
 use crate::diagnosis::words::{count, nodes, nodes_do};

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quicraft_manager::NodeStanding;
 use quicraft_manager::health::{Labelled, Symptom, SymptomKind};
-use quicraft_manager::{NodeStanding, handshake_advice};
+use quicraft_manager::internal::handshake_advice;
 
 use super::outage::Outage;
 use super::warnings::is_warning;

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quicraft_certs::internal::{Audience, StagedFiles, pem_text, read_pem};
 use quicraft_certs::{
-    Audience, Authority, AuthorityError, CertificateDer, CertificateRefusal, CertificateRequest,
-    ClusterName, IssueOptions, NodeCertificate, NodeId, NodeIdentity, PeerCertificate, PeerRole,
-    StagedFiles, Trust, TrustLimits, pem_text, read_pem,
+    Authority, AuthorityError, CertificateDer, CertificateRefusal, CertificateRequest, ClusterName,
+    IssueOptions, NodeCertificate, NodeId, NodeIdentity, PeerCertificate, PeerRole, Trust,
+    TrustLimits,
 };
 use zeroize::Zeroizing;
 

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quicraft_certs::{CertificateDer, NodeId, Overwrite, StagedFiles, WriteError};
+use quicraft_certs::internal::{Overwrite, StagedFiles};
+use quicraft_certs::{CertificateDer, NodeId, WriteError};
 use rustls_pki_types::pem::PemObject;
 
 use crate::failure::Failure;

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use quicraft_certs::{Authority, CertificateDer, CrlFacts, Serial, is_crl_of};
+use quicraft_certs::internal::{CrlFacts, is_crl_of};
+use quicraft_certs::{Authority, CertificateDer, Serial};
 use rustls_pki_types::pem::PemObject;
 
 use crate::failure::Failure;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quicraft_certs::CrlFacts;
+use quicraft_certs::internal::CrlFacts;
 
 use crate::folder::folder_of;
 use crate::found::{Located, files_in};

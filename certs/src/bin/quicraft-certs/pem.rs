@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use quicraft_certs::{
-    CertificateDer, CertificateFacts, InvalidTrust, private_key_hash, read_pem, read_public,
-};
+use quicraft_certs::internal::{CertificateFacts, private_key_hash, read_pem, read_public};
+use quicraft_certs::{CertificateDer, InvalidTrust};
 use rustls_pki_types::CertificateRevocationListDer;
 use rustls_pki_types::pem::SectionKind;
 use zeroize::{Zeroize, Zeroizing};

@@ -11,9 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use fs4::FileExt;
-use quicraft_certs::{
-    Audience, Authority, CrlFacts, Overwrite, PeerCertificate, Serial, StagedFiles,
-};
+use quicraft_certs::internal::{Audience, CrlFacts, Overwrite, StagedFiles};
+use quicraft_certs::{Authority, PeerCertificate, Serial};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;

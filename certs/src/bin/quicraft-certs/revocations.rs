@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use quicraft_certs::CrlFacts;
+use quicraft_certs::internal::CrlFacts;
 
 use crate::date::CLOCK_SKEW;
 use crate::found::Located;

@@ -2,9 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use quicraft_certs::{
-    CertificateDer, CertificateFacts, ClusterName, IssueOptions, NodeId, NodeIdentity, NodeRequest,
-};
+use quicraft_certs::internal::{CertificateFacts, NodeRequest};
+use quicraft_certs::{CertificateDer, ClusterName, IssueOptions, NodeId, NodeIdentity};
 use rustls_pki_types::pem::PemObject;
 
 use super::workdir::{CA, DAY, Workdir, at, authority_of, command, now};
@@ -177,7 +176,7 @@ fn a_request_must_be_signed_by_its_own_key() {
     forged[place..].copy_from_slice(&other[other.len() - 8..]);
     dir.write(
         "forged.csr",
-        &quicraft_certs::pem_text("CERTIFICATE REQUEST", &forged),
+        &quicraft_certs::internal::pem_text("CERTIFICATE REQUEST", &forged),
     );
     dir.fails(
         &format!("node sign --csr forged.csr --cluster prod.example --id 1 {CA} --out one"),

@@ -1,6 +1,7 @@
 //! Tests that each operator mistake yields the right exit code and a one-line error with the fix.
 
-use quicraft_certs::{Authority, AuthorityOptions, WallClock};
+use quicraft_certs::internal::AuthorityOptions;
+use quicraft_certs::{Authority, WallClock};
 
 use super::workdir::{CA, DAY, Workdir, at, authority_of, issued, now, prod};
 

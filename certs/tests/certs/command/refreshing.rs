@@ -1,6 +1,7 @@
 //! Tests for `refresh`, and for the access to files that are replaced.
 
-use quicraft_certs::{CertificateDer, CertificateFacts};
+use quicraft_certs::CertificateDer;
+use quicraft_certs::internal::CertificateFacts;
 use rustls_pki_types::pem::PemObject;
 
 use super::workdir::{CA, DAY, Workdir, issued, now};

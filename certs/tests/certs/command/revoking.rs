@@ -111,7 +111,7 @@ fn days_option_sets_the_next_update() {
         let der =
             rustls_pki_types::pem::PemObject::from_pem_slice(dir.read("certs/crl.pem").as_bytes())
                 .unwrap();
-        let facts = quicraft_certs::CrlFacts::read(&der).unwrap();
+        let facts = quicraft_certs::internal::CrlFacts::read(&der).unwrap();
         (facts.next_update.unwrap() - facts.this_update) / DAY
     };
     assert_eq!(days(""), 30);

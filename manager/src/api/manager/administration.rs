@@ -13,7 +13,8 @@ use crate::cluster::NodeActed;
 use crate::cluster::inspection::backup::write_backup;
 use crate::cluster::inspection::broadcast;
 use crate::cluster::operations::drain;
-use crate::data::backup::{BackupError, BackupProgress, BackupSummary, Coverage};
+use crate::data::backup::contents::Coverage;
+use crate::data::backup::{BackupError, BackupProgress, BackupSummary};
 use crate::data::error::ClusterError;
 use crate::data::health::{DiskWatch, Health, LowDiskSpace, Vitals};
 use crate::node::leaders::{self, LeaderMove, Leaders, Rest};
@@ -81,9 +82,8 @@ impl RaftManager {
     /// # Errors
     ///
     /// Each group has its own result, and a failure does not normally affect the others. However,
-    /// if a group is left without a leader for
-    /// [`RaftManagerConfig::transfer_timeout`](crate::RaftManagerConfig::transfer_timeout), the
-    /// balance stops and reports the remaining groups as [`LeaderMove::Kept`].
+    /// if a group is left without a leader for 5 s, the balance stops and reports the
+    /// remaining groups as [`LeaderMove::Kept`].
     ///
     /// # Cancel safety
     ///
@@ -110,11 +110,10 @@ impl RaftManager {
     /// for every known group, sorted by name. Groups that other nodes lead are not changed.
     ///
     /// The groups are spread evenly over the other nodes, within their preferred zones where
-    /// possible, and are transferred
-    /// [`RaftManagerConfig::drain_parallelism`](crate::RaftManagerConfig::drain_parallelism) at a
-    /// time. A group with no eligible successor, or whose transfer did not complete, is retried
-    /// until the deadline. When this node drains itself, it does not retry groups in which it
-    /// cannot reach a majority of the voters, because they cannot elect a leader.
+    /// possible, and are transferred four at a time. A group with no eligible successor, or whose
+    /// transfer did not complete, is retried until the deadline. When this node drains itself, it
+    /// does not retry groups in which it cannot reach a majority of the voters, because they cannot
+    /// elect a leader.
     ///
     /// Any node can drain any other. In a cluster that records its [operations](crate::operations),
     /// the drain lasts until the node has restarted or the drain is
@@ -206,6 +205,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped, nodes that have received the request continue with the action.
+    #[doc(hidden)]
     pub async fn act_everywhere(
         &self,
         nodes: Option<BTreeSet<u64>>,
@@ -227,6 +227,7 @@ impl RaftManager {
     /// Returns a watch of the groups whose replicas on this node have failed, are outvoted or are far
     /// behind, while a replica on another node serves. Send their requests to the
     /// [other replicas](Self::placed). The set is updated twice per second.
+    #[doc(hidden)]
     pub fn bypassed_groups(&self) -> watch::Receiver<BTreeSet<GroupName>> {
         self.monitor().bypassed.subscribe()
     }
@@ -237,6 +238,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn health_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
         self.health_of_boxed(node, deadline).await
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage, RaftStateMachine};
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::lock;
 use quicraft_transport::openraft_010::SnapshotIo;
 use tokio::time::Instant;
 
@@ -24,7 +25,6 @@ use crate::data::meta::{
     NodeRecord,
 };
 use crate::data::zones::{Zone, ZoneCommand, ZonePolicy};
-use crate::lock::lock;
 use crate::node::watch::FormationReport;
 use crate::{GroupName, GroupSpec, ShardFamily};
 
@@ -329,10 +329,9 @@ impl RaftManager {
     /// being a voter. Once the node has left all groups, every peer closes its link to the node and
     /// reports the removal as the reason. A node may remove itself.
     ///
-    /// If the node is a voter of the meta group, where [not all nodes
-    /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it. In a
-    /// cluster with [zones](crate::zones), every group in which the node votes first gains a
-    /// substitute, if a suitable node is available.
+    /// If the node is a voter of the meta group, where at most seven nodes vote, another responsive
+    /// node is first promoted to replace it. In a cluster with [zones](crate::zones), every group
+    /// in which the node votes first gains a substitute, if a suitable node is available.
     ///
     /// The node's replicas of groups with a [replication factor](crate::replication) are first
     /// moved to other nodes. To cancel the removal during that time, call
@@ -521,7 +520,7 @@ impl RaftManager {
     /// # Errors
     ///
     /// See [`RaftManager::set_zone`]. [`ClusterError::Refused`] means that a group does not exist,
-    /// or that the policy has more than [`LEADER_ZONES_MAX`](crate::zones::LEADER_ZONES_MAX) zones.
+    /// or that the policy has more than 8 zones.
     ///
     /// # Cancel safety
     ///

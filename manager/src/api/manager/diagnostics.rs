@@ -5,10 +5,10 @@ use std::error::Error;
 use std::sync::Weak;
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::internal::lock;
 use tokio::time::Instant;
 
 use super::RaftManager;
-use crate::lock::lock;
 use crate::requests::control::{self, method};
 
 /// Produces the files that describe a node in a bug report.

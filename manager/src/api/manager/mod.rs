@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage, RaftStateMachine};
+use quicraft_transport::internal::lock;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::broadcast;
@@ -39,7 +40,6 @@ use crate::cluster::{ClusterRuntime, needs_cluster};
 use crate::data::config::{InvalidConfig, RaftManagerConfig};
 use crate::data::error::ClusterError;
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
-use crate::lock::lock;
 use crate::node::comparisons::compare_periodically;
 use crate::node::directory::{ClusterSlot, Directory, Progress};
 use crate::node::group_table::{GroupTable, Hosted};
@@ -122,11 +122,7 @@ impl RaftManager {
                 let directory = directory.clone();
                 move || directory.admitted()
             };
-            let clock = Arc::new(ClusterClock::new(
-                local.transport.clone(),
-                local.config.ask_timeout,
-                nodes,
-            ));
+            let clock = Arc::new(ClusterClock::new(local.transport.clone(), nodes));
             Shared {
                 monitor: Arc::new(Monitor::new(directory.clone(), Arc::clone(&clock))),
                 clock,
@@ -170,8 +166,7 @@ impl RaftManager {
     }
 
     /// Subscribes to future events about this node's groups and about the cluster as this node sees
-    /// it. A receiver that falls more than [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events
-    /// behind misses the oldest events.
+    /// it. A receiver that falls more than 4,096 events behind misses the oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.local().watcher.events().subscribe()
     }
@@ -285,6 +280,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// See [`RaftManager::start_group`].
+    #[doc(hidden)]
     pub async fn start_stamped_group<C, L, SM, S>(
         &self,
         spec: GroupSpec<L, SM, S>,
@@ -469,6 +465,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped, operations that have not started are never run.
+    #[doc(hidden)]
     pub async fn for_all_groups<T, F>(&self, operation: F) -> Vec<GroupResult<T>>
     where
         T: Send + 'static,

@@ -112,7 +112,7 @@ impl RaftManager {
     /// # Errors
     ///
     /// Each group has its own result. That is an error if the group does not exist, or has no leader
-    /// for [`step_timeout`](crate::RaftManagerConfig::step_timeout).
+    /// for 10 s.
     ///
     /// # Cancel safety
     ///

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{Refusal, RefusalCode};
 use serde::Serialize;

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine;
 use openraft::{RaftTypeConfig, ReadPolicy};
-use quicraft_transport::chance;
+use quicraft_transport::internal::chance;
 use tokio::time::Instant;
 
 use super::{CommandId, SessionLimits};
@@ -101,6 +101,7 @@ where
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn open_remote(
         group: &RemoteGroup<C>,
         limits: SessionLimits,

@@ -96,7 +96,7 @@ impl<R: Serialize> Serialize for Responses<R> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use quicraft_transport::openraft_010::{ValueForm, decode_value, encode_value};
+    use quicraft_transport::internal::{ValueForm, decode_value, encode_value};
 
     use super::*;
 

@@ -231,6 +231,7 @@ impl<R> SessionTable<R> {
     ///
     /// Call this after applying the command that carried `oldest`. See
     /// [`ClientSession::propose_acknowledging`](super::ClientSession::propose_acknowledging).
+    #[doc(hidden)]
     pub fn acknowledge(&mut self, client: u128, oldest: u64) {
         if let Some(client) = self.clients.get_mut(&client) {
             let window = u64::from(self.limits.window);

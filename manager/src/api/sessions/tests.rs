@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 
 use super::table::{Delivery, SessionTable, StaleCommand};
 use super::{CommandId, SessionLimits};

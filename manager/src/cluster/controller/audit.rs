@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Controller;
 use crate::cluster::ChangeOptions;
 use crate::cluster::operations::change::match_record;
+use crate::data::config::{RETRY_MAX, STEP_TIMEOUT};
 use crate::data::operations::Outcome;
 use crate::node::many::{each_group, scan_interval};
 use crate::{GroupName, GroupRecord, MetaState};
@@ -41,7 +42,7 @@ impl Controller {
             let delay = scan_interval(base_delay, cluster.meta.state().groups.len());
             let newly_undone = changes.wait_for(|state| last_undone(state) != undone);
             drop(timeout(delay, newly_undone).await);
-            sleep(config.retry_max).await;
+            sleep(RETRY_MAX).await;
             undone = last_undone(&changes.borrow_and_update());
 
             let is_clean = self.audit().await;
@@ -69,7 +70,7 @@ impl Controller {
 
         let groups = due.into_iter().map(|name| (name.clone(), name)).collect();
         let audited = each_group(groups, cluster.config().parallelism, async |name| {
-            let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
+            let options = ChangeOptions::until(Instant::now() + STEP_TIMEOUT);
             let is_chosen = |node, _| !cluster.meta.state().operations.adds(node);
             let matched = match_record(cluster, &self.replicas, &name, &options, is_chosen).await;
             if let Err(error) = &matched {

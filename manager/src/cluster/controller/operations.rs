@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::internal::limits::WAIT_MAX;
 use tokio::time::{Instant, sleep};
 
 use super::Controller;

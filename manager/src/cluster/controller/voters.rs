@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::Controller;
 use crate::cluster::ChangeOptions;
 use crate::cluster::operations::change::match_record;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::health::CopyStage;
 use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
@@ -231,7 +232,7 @@ impl Controller {
         let cluster = Arc::clone(&self.cluster);
         let replicas = Arc::clone(&self.replicas);
         async move {
-            let options = ChangeOptions::until(Instant::now() + cluster.config().step_timeout);
+            let options = ChangeOptions::until(Instant::now() + STEP_TIMEOUT);
             let follow = || {
                 let every_node = |_, _| true;
                 match_record(&cluster, &replicas, &group, &options, every_node)
@@ -350,7 +351,7 @@ impl Controller {
     async fn record(&self, steps: Vec<(GroupName, MoveStep)>) -> bool {
         let cluster = &self.cluster;
         let command = MetaCommand::Replication(ReplicationCommand::Steps(steps));
-        let deadline = Instant::now() + cluster.config().step_timeout;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let Err(error) = cluster.record_and_apply(command, deadline).await else {
             return true;
         };

@@ -17,6 +17,7 @@ pub(crate) use self::own::describe;
 pub(super) use self::own::{OwnEvidence, keep_history};
 use self::rules::{Obstacle, Response, Responses};
 use super::Cluster;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaState, NodeStanding};
 use crate::requests::control::{at_most, halfway_to, is_before, method};
@@ -123,7 +124,7 @@ async fn check_family(
         return Ok(());
     }
     // An operator often calls just after a restart, when some links are still coming up.
-    let until = at_most(halfway_to(deadline), cluster.config().step_timeout);
+    let until = at_most(halfway_to(deadline), STEP_TIMEOUT);
     check(cluster, rule, until)
         .await
         .map_err(|obstacle| ClusterError::OtherDeclaration {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::TransportHandle;
+use quicraft_transport::internal::lock;
 use tokio::time::sleep;
 
 use super::{Evidence, Replica};
@@ -12,7 +13,6 @@ use crate::cluster::Cluster;
 use crate::cluster::records::files::{RELEASE_HISTORY, keep};
 use crate::cluster::records::release_history::ReleaseHistory;
 use crate::data::meta::MetaState;
-use crate::lock::lock;
 use crate::observation::peers::Trouble;
 
 /// The facts behind this node's [`Evidence`] that its groups do not hold.

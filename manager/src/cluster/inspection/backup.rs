@@ -8,16 +8,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::{GroupId, chance};
+use quicraft_transport::GroupId;
+use quicraft_transport::internal::chance;
+use quicraft_transport::internal::limits::WAIT_MAX;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::exports::{self, ExportError, Patience};
 use crate::cluster::Cluster;
+use crate::data::backup::contents::Coverage;
 use crate::data::backup::{
-    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, Coverage, GroupHead,
-    GroupSnapshot, LEADER_WAIT, Writer,
+    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
+    LEADER_WAIT, Writer,
 };
 use crate::plan::rank::Rank;
 use crate::{ClusterError, GroupName, GroupRecord};

@@ -14,15 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use quicraft_transport::limits::WAIT_MAX;
-use quicraft_transport::{TransportHandle, chance};
+use quicraft_transport::TransportHandle;
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::{chance, lock};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::data::backup::{GroupHead, GroupSnapshot};
 use crate::data::health::CopyStage;
-use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::observation::peers::Peers;
 use crate::requests::control::{self, method};

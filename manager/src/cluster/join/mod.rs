@@ -16,8 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quicraft_transport::NodeId;
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::{NodeId, chance};
+use quicraft_transport::internal::chance;
 
 use self::identity::{Disk, Verdict, decide};
 use super::records::journal::last_recovery;

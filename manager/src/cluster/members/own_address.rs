@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use quicraft_transport::internal::lock;
 use quicraft_transport::{LinkState, NodeId, PeerAddress, TransportHandle};
 use tokio::time::Instant;
 
@@ -22,7 +23,6 @@ use crate::cluster::operations::membership::Membership;
 use crate::cluster::records::files::{ADDRESSES, FORMER_ADDRESSES, keep};
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NodeRecord};
-use crate::lock::lock;
 
 /// The addresses that this node and its peers had before they moved or were copied.
 #[derive(Debug)]

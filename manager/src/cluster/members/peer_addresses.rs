@@ -8,11 +8,11 @@
 //! only way to notice that the address is wrong is to dial it.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quicraft_transport::internal::canonical;
 use quicraft_transport::{LinkState, NodeId, Peer, PeerAddress, TransportHandle};
 use tokio::time::{Instant, sleep};
 
@@ -43,8 +43,7 @@ pub(crate) fn whereabouts(transport: &TransportHandle, node: u64) -> Option<Stri
     if status.state != LinkState::Up {
         return None;
     }
-    let address = status.address?;
-    Some(SocketAddr::new(address.ip().to_canonical(), address.port()).to_string())
+    Some(canonical(status.address?).to_string())
 }
 
 /// Returns the other nodes of the cluster.

@@ -25,6 +25,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::own_address::FormerAddresses;
 use crate::cluster::{Cluster, MetaGroup};
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::meta::{MetaState, NodeRecord};
 use crate::node::directory::Subject;
 use crate::requests::control::{Neighbours, method};
@@ -182,7 +183,7 @@ impl RosterSync {
     }
 
     fn ticks(&self) -> Interval {
-        let mut ticks = interval(self.cluster.config().ask_timeout);
+        let mut ticks = interval(ASK_TIMEOUT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks
     }

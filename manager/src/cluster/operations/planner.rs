@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use tokio::time::{Instant, timeout_at};
 
 use crate::GroupName;
@@ -13,7 +14,6 @@ use crate::cluster::Cluster;
 use crate::cluster::replicas::Replicas;
 use crate::data::meta::MetaState;
 use crate::data::replication::Rebalancing;
-use crate::lock::lock;
 use crate::observation::peers::Table;
 use crate::plan::rank::Rank;
 use crate::plan::voters::{Inputs, Planned, awaits_zone, is_held, plan};

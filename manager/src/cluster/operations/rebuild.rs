@@ -14,6 +14,7 @@ use crate::cluster::inspection::broadcast;
 use crate::cluster::replicas::holdings::Holding;
 use crate::cluster::{Cluster, Membership};
 use crate::data::change::{GroupGoal, GroupStep};
+use crate::data::config::{RETRY_MAX, STEP_TIMEOUT};
 use crate::data::error::ClusterError;
 use crate::data::health::SymptomKind;
 use crate::data::meta::{GroupRole, GroupSelection, MetaCommand, MetaState};
@@ -85,7 +86,7 @@ async fn keep(
         .find(group)
         .map_err(|error| not_rebuilt(group, node, error))?;
 
-    let step_deadline = at_most(deadline, cluster.config().step_timeout);
+    let step_deadline = at_most(deadline, STEP_TIMEOUT);
     let voters = client
         .progress(step_deadline)
         .await
@@ -139,10 +140,7 @@ async fn accept(
 
     let has_no_move = |state: &MetaState| state.replica_move(group).is_none();
     let state = cluster
-        .wait_until(
-            at_most(deadline, cluster.config().step_timeout),
-            has_no_move,
-        )
+        .wait_until(at_most(deadline, STEP_TIMEOUT), has_no_move)
         .await
         .ok_or_else(|| refused("a replica is being moved; try again later"))?;
     if let Some(running) = state.operations.rebuild_in(group)
@@ -180,7 +178,7 @@ async fn accept(
     }
 
     let progress = client
-        .progress(at_most(deadline, cluster.config().step_timeout))
+        .progress(at_most(deadline, STEP_TIMEOUT))
         .await
         .map_err(|error| not_rebuilt(group, node, error))?;
     let members: Vec<_> = progress.voters.iter().copied().chain([node]).collect();
@@ -440,7 +438,7 @@ impl Rebuild<'_> {
     async fn wait_for(&self, last: String) -> Result<(), ClusterError> {
         self.change.report(format_args!("{last}"));
         if Instant::now() < self.change.options.deadline {
-            sleep(self.change.cluster.config().retry_max).await;
+            sleep(RETRY_MAX).await;
             return Ok(());
         }
 
@@ -454,10 +452,7 @@ impl Rebuild<'_> {
     }
 
     fn step_deadline(&self) -> Instant {
-        at_most(
-            self.change.options.deadline,
-            self.change.cluster.config().step_timeout,
-        )
+        at_most(self.change.options.deadline, STEP_TIMEOUT)
     }
 
     /// Returns a table with current rows for both nodes, or an error if one of them is lost.
@@ -642,7 +637,7 @@ impl Rebuild<'_> {
             let trouble = cluster.peers().table().trouble(node, self.group.id().get());
             if trouble != Some(Trouble::Failed) {
                 working_at = Instant::now();
-            } else if working_at.elapsed() > cluster.config().step_timeout {
+            } else if working_at.elapsed() > STEP_TIMEOUT {
                 return Err(self.failed("the new replica has failed too; see the node's log"));
             }
 

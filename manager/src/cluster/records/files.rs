@@ -1,6 +1,6 @@
 //! The files that the cluster keeps in the transport's incarnation directory.
 
-use quicraft_transport::task::spawn_blocking_on;
+use quicraft_transport::internal::task::spawn_blocking_on;
 use quicraft_transport::{IncarnationError, TransportHandle};
 use tokio::task::JoinError;
 

@@ -10,14 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
-use quicraft_transport::{IncarnationError, RestoreState, StoppedIncarnation, TransportHandle};
+use quicraft_transport::internal::{StoppedIncarnation, lock};
+use quicraft_transport::{IncarnationError, RestoreState, TransportHandle};
 
 use super::files::{self, FileError, GROUPS, KeepError, keep};
 use super::unfinished_restore;
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::group::{CONTRADICTED_FILE, Left};
-use crate::lock::lock;
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
 ///

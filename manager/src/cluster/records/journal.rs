@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use quicraft_transport::{StoppedIncarnation, TransportHandle};
+use quicraft_transport::TransportHandle;
+use quicraft_transport::internal::StoppedIncarnation;
 
 use super::files::FileError;
 use crate::ClusterError;

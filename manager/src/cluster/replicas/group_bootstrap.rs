@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
 use crate::data::change::{GroupGoal, GroupStep};
+use crate::data::config::{ASK_TIMEOUT, BOOTSTRAP_PATIENCE};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::group::GroupOperations;
 use crate::{ClusterError, OperationError};
@@ -162,7 +163,7 @@ async fn bootstrap(
     let is_complete = voters.len() == record.voters.len();
     // Alone, this node would acknowledge writes that no other disk has.
     let needs_a_voter = voters.len() == 1 && !cluster.spec.force_found;
-    if !is_complete && (needs_a_voter || waited < cluster.config().founding_patience) {
+    if !is_complete && (needs_a_voter || waited < BOOTSTRAP_PATIENCE) {
         return Err(BootstrapError::AwaitingVoters);
     }
 
@@ -200,7 +201,7 @@ async fn initialize(
 ) -> Result<(), OperationError> {
     // A stalled log must not block this node's other groups. The initialization continues, and
     // the next attempt sees its result.
-    let limit = cluster.config().ask_timeout;
+    let limit = ASK_TIMEOUT;
     match timeout(limit, group.bootstrap(voters)).await {
         Ok(initialized) => initialized?,
         Err(_) => {

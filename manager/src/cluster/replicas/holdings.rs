@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use quicraft_transport::internal::lock;
 use quicraft_transport::{GroupId, LinkState, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -11,7 +12,6 @@ use super::Replicas;
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::inspection::refusals::LinkRefusal;
-use crate::lock::lock;
 use crate::node::directory::Phase;
 use crate::observation::peers::Trouble;
 use crate::plan::repair::ReplicaState;

@@ -13,6 +13,7 @@ use super::{Replicas, UNKNOWN_FLOOR};
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::Inventory;
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::meta::MetaState;
 use crate::group::Left;
 use crate::node::many::{Scan, pause_after_scan, scan_interval};
@@ -167,7 +168,7 @@ impl Placement {
                     drop(self.replicas.close(&close, cluster.ask_deadline()).await);
                 }
             }
-            let interval = scan_interval(cluster.config().ask_timeout, state.groups.len());
+            let interval = scan_interval(ASK_TIMEOUT, state.groups.len());
             drop(state);
             sleep(interval).await;
         }

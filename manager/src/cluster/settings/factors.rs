@@ -5,6 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::cluster::settings::oldest_protocol::switched_state;
+use crate::data::config::{ASK_TIMEOUT, STEP_TIMEOUT};
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaState};
 use crate::data::replication::ReplicationCommand;
@@ -28,7 +29,7 @@ pub(crate) fn record(
 /// to lead must not cause that.
 pub(in crate::cluster) async fn declare(cluster: &Cluster) -> Result<(), ClusterError> {
     for (family, &replicas) in &cluster.spec.replication {
-        let deadline = Instant::now() + cluster.config().step_timeout;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         // An outdated state may lack a factor that an operator has set.
         let state = cluster.current_state(deadline).await?;
         let has_factor = state
@@ -80,6 +81,6 @@ pub(in crate::cluster) async fn declare_until_recorded(cluster: &Cluster) {
             );
         }
         // A rolling upgrade may take hours, so do not retry quickly.
-        sleep(cluster.config().ask_timeout).await;
+        sleep(ASK_TIMEOUT).await;
     }
 }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::Versions;
+use quicraft_transport::internal::frame::Versions;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quicraft_transport::close::CloseCode;
-use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -25,6 +25,7 @@ use crate::cluster::evidence::check_switch;
 use crate::cluster::records::files::{PROTOCOL, RELEASE, keep};
 use crate::cluster::replicas::Replicas;
 use crate::cluster::replicas::removal::fail_requests;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaCommand, MetaState, NodeStanding, ReleaseCommand};
 use crate::node::directory::Phase;
@@ -243,7 +244,7 @@ pub(crate) fn record(
         // Give unreachable nodes some time to connect, because an operator often calls just after a
         // restart, when some links are still coming up.
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        let patience = half.min(cluster.config().step_timeout);
+        let patience = half.min(STEP_TIMEOUT);
         let is_offer = matches!(command, ReleaseCommand::Offer(_));
         let is_held = state.release.is_some_and(|release| release.is_held);
         if is_offer && is_held {
@@ -321,7 +322,7 @@ pub(in crate::cluster) async fn offer(cluster: &Cluster) -> bool {
     }
 
     let offer = ReleaseCommand::Offer(cluster.transport().release());
-    let deadline = Instant::now() + cluster.config().step_timeout;
+    let deadline = Instant::now() + STEP_TIMEOUT;
     let Err(error) = record(cluster, offer, deadline).await else {
         return true;
     };

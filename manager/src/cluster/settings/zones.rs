@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::cluster::records::files::{ZONE, keep};
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::MetaCommand;
 use crate::data::zones::ZoneCommand;
@@ -62,7 +63,7 @@ pub(in crate::cluster) async fn announce_zone(cluster: Arc<Cluster>) {
             );
         }
         // The cluster may lack a majority for hours, so do not retry quickly.
-        sleep(cluster.config().ask_timeout).await;
+        sleep(ASK_TIMEOUT).await;
     }
 
     if let Err(error) = keep(cluster.transport(), ZONE, zone.to_string()).await {

@@ -9,9 +9,8 @@ use futures_util::stream::{self, BoxStream};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::{
-    LargeValue, SnapshotIo, ValueForm, decode_own, decode_value,
-};
+use quicraft_transport::internal::{LargeValue, ValueForm, decode_own, decode_value};
+use quicraft_transport::openraft_010::SnapshotIo;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;

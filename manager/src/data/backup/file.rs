@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use quicraft_transport::task::spawn_blocking;
+use quicraft_transport::internal::task::spawn_blocking;
 use tokio_util::io::StreamReader;
 
 /// The number of bytes that are read in one blocking call.

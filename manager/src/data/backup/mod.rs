@@ -40,19 +40,17 @@
 //! Headers, groups and entries are encoded with their field names, as application values are on
 //! the wire.
 
-mod contents;
+pub(crate) mod contents;
 mod error;
 mod file;
 mod frame;
 mod limits;
 mod reader;
-mod syncing_file;
+pub(crate) mod syncing_file;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-#[doc(hidden)]
-pub use contents::Coverage;
 pub use contents::{
     BackupGroup, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupSnapshot,
 };
@@ -62,6 +60,4 @@ pub use frame::FORMAT_VERSION;
 pub(crate) use limits::{LEADER_WAIT, SNAPSHOT_RETRY};
 pub use reader::{BackupFile, verify};
 pub(crate) use reader::{FileReader, Reader};
-#[doc(hidden)]
-pub use syncing_file::SyncingFile;
 pub(crate) use writer::Writer;

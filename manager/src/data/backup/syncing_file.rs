@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use quicraft_identity::internal::{ignore_in_git, sync_parent};
-use quicraft_storage::limits::SNAPSHOT_SYNC_BYTES;
-use quicraft_transport::task::{Blocking, spawn_blocking};
+use quicraft_storage::internal::limits::SNAPSHOT_SYNC_BYTES;
+use quicraft_transport::internal::task::{Blocking, spawn_blocking};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::fs::File;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};

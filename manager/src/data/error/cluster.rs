@@ -320,11 +320,9 @@ pub enum ClusterError {
 
 /// The label under which a status reports that a peer refuses this node with `STALE_INCARNATION`. That
 /// code's own label means that the peer is the outdated node.
-#[doc(hidden)]
 pub const THIS_NODE_IS_STALE: &str = "THIS_NODE_IS_STALE";
 
 /// Returns the remedy for a handshake that was refused with the label `code`.
-#[doc(hidden)]
 pub fn handshake_advice(code: &str) -> &'static str {
     match HandshakeFailure::from_label(code) {
         HandshakeFailure::WrongCluster => {

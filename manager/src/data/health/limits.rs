@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-pub use quicraft_storage::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MIN};
-
 /// How often a node assesses its health and probes its peers: 500 ms. Several probes fit into the
 /// default [`health_grace`](crate::RaftManagerConfig::health_grace), so losing one has no effect.
-pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a node that has joined its cluster checks that all its groups are formed: 2 s, or
 /// less often on a node with more than 800 groups, because the check visits every group.
-pub const FORMATION_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const FORMATION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often a node measures the memory and the file descriptors of its process: 2 s.
-pub const RESOURCE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const RESOURCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long after its start a node stays unready while it lacks a link to a member that its peers
 /// reach: 35 s. That is long enough for a DNS record that is cached for 30 s to expire. The limit
@@ -25,12 +23,12 @@ pub const LINK_WAIT_MAX: Duration = Duration::from_secs(35);
 pub const DISK_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The smallest number of file descriptors that are kept for storage and peers: 64.
-pub const DESCRIPTORS_KEPT_MIN: usize = 64;
+pub(crate) const DESCRIPTORS_KEPT_MIN: usize = 64;
 
 /// The maximum number of groups that the text of a [`Reason`](super::Reason) names. Further groups
 /// are only counted.
-pub const GROUPS_NAMED_MAX: usize = 3;
+pub(crate) const GROUPS_NAMED_MAX: usize = 3;
 
 /// The maximum number of CRLs in a node's [`Vitals`](super::Vitals): 16. A node has one for each CA,
 /// so even a rotation with intermediates needs only four. Further lists are used, but not compared.
-pub const CRLS_REPORTED_MAX: usize = 16;
+pub(crate) const CRLS_REPORTED_MAX: usize = 16;

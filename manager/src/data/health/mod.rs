@@ -26,7 +26,7 @@
 //! [`RaftManager::check_space`]: crate::RaftManager::check_space
 
 mod kind;
-pub mod limits;
+pub(crate) mod limits;
 mod report;
 mod resource;
 mod vitals;
@@ -34,7 +34,7 @@ mod vitals;
 use sysinfo::System;
 
 pub use quicraft_storage::{
-    CopyProgress, CopyStage, DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim, Usage,
+    CopyProgress, CopyStage, DiskOperation, DiskWatch, LogSizes, SpaceClaim, Usage,
 };
 
 pub use self::kind::SymptomKind;
@@ -48,12 +48,12 @@ pub use crate::data::label::{Label, Labelled};
 /// system reports no limit.
 ///
 /// The log store fails if it cannot create a file. A quarter of the process's limit, and at least
-/// [`DESCRIPTORS_KEPT_MIN`](limits::DESCRIPTORS_KEPT_MIN) descriptors, are therefore kept for
-/// storage and peers. The result is at least 1, and follows changes to the limit.
+/// 64 descriptors, are therefore kept for storage and peers. The result is at least 1, and follows
+/// changes to the limit.
 pub fn client_descriptors_max() -> Option<usize> {
     let limit = System::open_files_limit()?;
     Some(client_share(
-        limit + quicraft_transport::descriptors::reserved(),
+        limit + quicraft_transport::internal::descriptors::reserved(),
     ))
 }
 

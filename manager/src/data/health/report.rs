@@ -400,7 +400,7 @@ impl Reason {
     }
 
     /// Returns whether this reason can make [`Health::is_live`] return `false`. That is the case for a
-    /// failed group or task, and for a disk that has been stalled for [`DISK_STALL_MAX`].
+    /// failed group or task, and for a disk that has been stalled for 60 s.
     pub fn affects_liveness(&self) -> bool {
         match self {
             Self::GroupFailed { .. } | Self::TaskFailed { .. } => true,

@@ -31,7 +31,7 @@ pub struct Vitals {
     pub crls: Option<Vec<CrlInUse>>,
 }
 
-/// The [summary](quicraft_transport::certs::CrlSummary) of a CRL that a node uses.
+/// The summary of a CRL that a node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CrlInUse {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quicraft_transport::openraft_010::{Captured, CodecError};
+use quicraft_transport::internal::Captured;
+use quicraft_transport::openraft_010::CodecError;
 use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};

@@ -19,8 +19,9 @@ use tokio::sync::watch;
 pub use command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaReply, NewGroup};
 pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, NodeStanding};
 pub use release::{ReleaseCommand, ReleaseState};
+pub(crate) use state::META_VOTERS_MAX;
 pub(crate) use state::NUMBERS_END;
-pub use state::{GroupRecord, META_VOTERS_MAX, MetaState, NodeEntry};
+pub use state::{GroupRecord, MetaState, NodeEntry};
 
 /// The applied state of the `meta` group on this node. The application's state machine updates this
 /// state, and the manager watches it. May be cloned to obtain another handle to the same state.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quicraft_transport::limits::ADDRESSES_MAX;
+use quicraft_transport::internal::limits::ADDRESSES_MAX;
 use quicraft_transport::{InvalidAddress, NodeId, PeerAddress};
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub struct NodeRecord {
     /// The node ID. Must not be 0.
     pub node: u64,
     /// The addresses at which peers reach the node, as `host:port` or `[v6]:port`. There must be at
-    /// least one, and at most [`ADDRESSES_MAX`].
+    /// least one, and at most 16.
     pub addresses: Vec<String>,
     /// The SHA-256 hash of the public key that the node must use, or `None` if the record pins no
     /// key. The hash covers the certificate's subject public key info.

@@ -14,7 +14,7 @@ use crate::GroupName;
 
 /// The most voters that the `meta` group has in a cluster with a replication factor. All other
 /// nodes are learners of that group.
-pub const META_REPLICAS: usize = 5;
+pub(crate) const META_REPLICAS: usize = 5;
 
 /// The replication factors of a cluster, and the replica moves that are in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

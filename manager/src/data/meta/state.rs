@@ -20,8 +20,8 @@ use crate::GroupName;
 /// A learner still has the full cluster state, and is promoted when a voter leaves. The limit
 /// applies only to joining nodes: all initial members vote, as does any node
 /// [promoted](crate::RaftManager::promote) in the `meta` group. A cluster with a replication factor
-/// has at most [`META_REPLICAS`](crate::replication::META_REPLICAS) voters instead.
-pub const META_VOTERS_MAX: usize = 7;
+/// has at most [`META_REPLICAS`](crate::data::meta::replication::META_REPLICAS) voters instead.
+pub(crate) const META_VOTERS_MAX: usize = 7;
 
 /// The lowest reserved group ID. Every node uses the two highest IDs internally (see
 /// [`GroupId`](quicraft_transport::GroupId)).

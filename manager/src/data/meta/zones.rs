@@ -15,7 +15,7 @@ use crate::GroupName;
 
 /// The maximum number of preferred leader zones in a [`ZonePolicy`]. The limit keeps the cluster
 /// state small, because every group stores its own list.
-pub const LEADER_ZONES_MAX: usize = 8;
+pub(crate) const LEADER_ZONES_MAX: usize = 8;
 
 /// The rules for placing a group's leader and voters in zones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub const LEADER_ZONES_MAX: usize = 8;
 #[must_use]
 pub struct ZonePolicy {
     /// The zones in which the leader should run, most preferred first. The list has at most
-    /// [`LEADER_ZONES_MAX`] entries. Defaults to an empty list, which means no preference.
+    /// 8 entries. Defaults to an empty list, which means no preference.
     pub leader_zones: Vec<Zone>,
     /// Whether the manager changes the group's voters to spread them across zones. Defaults to
     /// `true`.
@@ -328,12 +328,12 @@ impl MetaState {
 }
 
 /// The maximum length of a zone's name: 63 bytes, as for the value of a Kubernetes label.
-pub const ZONE_BYTES_MAX: usize = 63;
+pub(crate) const ZONE_BYTES_MAX: usize = 63;
 
 /// The name of a zone, such as `eu-west-1a`.
 ///
-/// A name has 1 to [`ZONE_BYTES_MAX`] ASCII letters, digits, `-`, `_` or `.`, and is
-/// case-sensitive. Create one with [`str::parse`].
+/// A name has 1 to 63 ASCII letters, digits, `-`, `_` or `.`, and is case-sensitive. Create one
+/// with [`str::parse`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Zone(String);

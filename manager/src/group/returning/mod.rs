@@ -27,10 +27,10 @@ use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage};
 use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, RaftGuard};
+use quicraft_transport::internal::{Codec as _, RaftCodec, RaftGuard, lock};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{Peer, Refusal, RefusalCode};
 
-use crate::lock::lock;
 use crate::plan::restore::Permission;
 pub(crate) use restore::{Restore, RestorePhase};
 use rule::{Floor, Standing};

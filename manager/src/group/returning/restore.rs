@@ -9,10 +9,10 @@ use std::mem;
 use std::sync::Mutex;
 
 use quicraft_transport::RestoreState;
+use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 
 use crate::data::restore::RestoreOutcome;
-use crate::lock::lock;
 
 /// The effect of a restore on one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,15 +14,15 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::VoteOf;
 use openraft::{Config, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(super) use task::run;
 
-use crate::lock::lock;
+use crate::data::shard_hash::shard_hash;
 use crate::observation::timing::{HEARTBEAT_INTERVAL, Probes, Signals, Tenure, without_timers};
 use crate::requests::forward::{MemberError, encoded};
-use crate::shard_hash;
 
 /// The timing state of one group. It is empty with fixed timing, which uses openraft's timers.
 pub(super) struct Timers(Option<Arc<AdaptiveTimers>>);

@@ -13,18 +13,18 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftVote as _;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig, ServerState};
-use quicraft_transport::task::passed;
-use quicraft_transport::{NodeId, chance};
+use quicraft_transport::NodeId;
+use quicraft_transport::internal::task::passed;
+use quicraft_transport::internal::{chance, lock};
 use tokio::time::{Instant, timeout};
 
 use super::{AdaptiveTimers, hash};
+use crate::data::shard_hash::shard_hash;
 use crate::group::local_raft::{LocalRaft, matched, since_acked};
-use crate::lock::lock;
 use crate::observation::timing::{
     Campaign, ElectionClock, FOLLOWER_TIMER_MAX, Follower, Following, HEARTBEAT_INTERVAL, Leading,
     PeerProbe, Replication, Role, Surroundings, Tenure, URGENT_FOR, is_quorum, slowest_of_quorum,
 };
-use crate::shard_hash;
 
 /// The values that change whenever a group is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

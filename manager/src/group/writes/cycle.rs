@@ -13,12 +13,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quicraft_transport::batch;
+use quicraft_transport::internal::{batch, lock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-
-use crate::lock::lock;
 
 /// Later proposals wait for a cycle only if it has at least this many proposals. With fewer, the
 /// node has CPU time to spare, and waiting would only add latency.

@@ -14,10 +14,10 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::internal::lock;
 use tokio::time::{Instant, sleep};
 
 use crate::group::LocalRaft;
-use crate::lock::lock;
 use crate::requests::forward::BEHIND_RESERVE;
 
 /// The interval at which proposals without an outcome are checked.

@@ -22,7 +22,8 @@ use openraft::errors::RaftError;
 use openraft::raft::WriteOption;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use quicraft_transport::{NodeId, batch};
+use quicraft_transport::NodeId;
+use quicraft_transport::internal::{batch, lock};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,7 +33,6 @@ use self::lag::{Applied, EntryTime, until_parked};
 use self::patience::{Patience, is_near};
 use self::queue::{Batch, WriteQueue};
 use super::{LocalRaft, errors};
-use crate::lock::lock;
 use crate::observation::clock::{ClockReading, ClusterClock, Stamping};
 use crate::requests::forward::{
     Access, Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::data::error::{ClusterError, FactoryError};
 use crate::data::meta::{GroupRecord, Meta, MetaState, NodeStanding};
 use crate::group::{Restore, RestorePhase};
-use crate::lock::lock;
 use crate::node::local_groups::LocalGroups;
 use crate::node::watch::{FormationReport, FormationState};
 use crate::requests::forward::{AWAITS_MEMBERS, Access};

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use quicraft_transport::chance;
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::chance;
+use quicraft_transport::internal::connection_state::Backoff;
 use tokio::time::{Instant, sleep_until};
 
 use super::{LeaderMove, Leaders, Observed};
+use crate::data::config::{DRAIN_PARALLELISM, RETRY_MAX, RETRY_MIN};
 use crate::node::many::each_group;
 use crate::plan::leaders::{self as plan, LedGroup};
 use crate::requests::control::at_most;
@@ -44,8 +45,7 @@ pub(crate) fn drain(
             known: BTreeMap::new(),
             results: BTreeMap::new(),
         };
-        let config = &leaders.local.config;
-        let mut backoff = Backoff::new(config.retry_min, config.retry_max);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             drain.round(&remaining, deadline).await;
 
@@ -121,7 +121,7 @@ impl Drain<'_> {
             .into_iter()
             .map(|step| (step.group, step.to))
             .collect();
-        let concurrency = leaders.local.config.drain_parallelism;
+        let concurrency = DRAIN_PARALLELISM;
         let transfers = each_group(led, concurrency, |Observed { client, progress }| {
             let successor = successors.get(client.name()).copied();
             async move {

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 
+use crate::data::config::{CANDIDATE_SILENCE_MAX, TRANSFER_TIMEOUT};
 use crate::data::health::CopyStage;
 use crate::node::directory::Directory;
 use crate::node::local_groups::LocalGroups;
@@ -291,12 +292,12 @@ impl<'a> Leaders<'a> {
         !is_link_down
             && table.fitness(node, client.id().get()) < Fitness::Unable
             && lag(progress, node).is_some_and(|lag| lag <= config.promote_lag_max)
-            && silence.is_some_and(|silence| silence <= config.candidate_silence_max)
+            && silence.is_some_and(|silence| silence <= CANDIDATE_SILENCE_MAX)
     }
 
     /// Returns the deadline for a request to one group.
     fn step_deadline(&self, deadline: Instant) -> Instant {
-        at_most(deadline, self.local.config.transfer_timeout)
+        at_most(deadline, TRANSFER_TIMEOUT)
     }
 
     /// Builds the error for a group in which no other voter can take over as leader. Either there

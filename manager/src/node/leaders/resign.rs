@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::GroupOperations;
+use crate::data::config::TRANSFER_TIMEOUT;
 use crate::data::health::limits::PROBE_INTERVAL;
 use crate::data::meta::MetaState;
 use crate::node::local_groups::LocalGroups;
@@ -38,7 +39,7 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
             continue;
         }
 
-        let deadline = Instant::now() + local.config.transfer_timeout;
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
         let transfers = successors(&local, is_drained).into_iter();
         drop(local);
         // Run the transfers concurrently, because a stalled node cannot learn the outcome of a

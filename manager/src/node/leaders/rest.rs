@@ -5,9 +5,8 @@
 
 use std::sync::Mutex;
 
+use quicraft_transport::internal::lock;
 use tokio::time::{Instant, sleep_until};
-
-use crate::lock::lock;
 
 /// The length of the rest after a transfer, as a multiple of the transfer's duration.
 const REST_FACTOR: u32 = 20;

@@ -12,6 +12,7 @@ use quicraft_transport::GroupId;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Leaders, Observed, lag};
+use crate::data::config::{DRAIN_PARALLELISM, TRANSFER_TIMEOUT};
 use crate::node::directory::Directory;
 use crate::node::many::each_group;
 use crate::node::monitor::Monitor;
@@ -92,7 +93,7 @@ impl Steering<'_> {
     /// Transfers the leadership of those groups in `led` that have a better leader.
     async fn steer(&mut self, state: &MetaState, led: &[GroupStatus]) {
         let leaders = self.leaders;
-        let deadline = Instant::now() + leaders.local.config.transfer_timeout;
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
         let voters: BTreeSet<u64> = led
             .iter()
             .flat_map(|status| status.voters.clone())
@@ -133,7 +134,7 @@ impl Steering<'_> {
             .into_iter()
             .map(|step| (step.group.clone(), step))
             .collect();
-        let parallelism = leaders.local.config.drain_parallelism;
+        let parallelism = DRAIN_PARALLELISM;
         let transfers = each_group(steps, parallelism, |step| async move {
             if leaders.local_leader(&step.group) != Some(step.from) {
                 return Ok(());
@@ -143,7 +144,7 @@ impl Steering<'_> {
                 node = step.from, peer = step.to, group = %step.group,
                 "moving leadership to a node that reaches more nodes or is in a preferred zone"
             );
-            let deadline = Instant::now() + leaders.local.config.transfer_timeout;
+            let deadline = Instant::now() + TRANSFER_TIMEOUT;
             leaders.transfer(&step.group, step.to, deadline).await?;
             Ok(())
         });

@@ -9,10 +9,11 @@ use tokio::time::Instant;
 use super::probe::Response;
 use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
 use crate::data::health::limits::PROBE_INTERVAL;
+use crate::group::GroupSample;
 use crate::node::many::times;
 use crate::observation::peers::Trouble;
 use crate::observation::timing::{IDLE_ELECTION_INTERVAL, is_quorum};
-use crate::{GroupName, GroupSample, GroupStatus};
+use crate::{GroupName, GroupStatus};
 
 /// The state that is kept between two assessments.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{Monitor, probe};
 use crate::MetaState;
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::health::Reason;
 use crate::data::health::limits::LINK_WAIT_MAX;
 use crate::requests::control::{self, Links, halfway_to, method};
@@ -92,7 +93,7 @@ impl Monitor {
     ) -> BTreeMap<u64, Links> {
         let local = self.local();
         let own = self.own_links();
-        let deadline = control::at_most(halfway_to(deadline), local.config.ask_timeout);
+        let deadline = control::at_most(halfway_to(deadline), ASK_TIMEOUT);
         let (up, down): (BTreeSet<u64>, BTreeSet<u64>) =
             own.keys().partition(|peer| own[peer].is_some());
 

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_storage::DiskLevel;
 use quicraft_transport::GroupId;
+use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -28,9 +29,10 @@ use self::confinement::{Missed, Situation, Verdict};
 use self::gauges::HealthGauges;
 use self::probe::Response;
 use self::resources::Shortages;
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::health::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use crate::data::health::{DiskWatch, Health, LowDiskSpace, Reason, Vitals};
-use crate::lock::lock;
+use crate::group::GroupSample;
 use crate::node::directory::Directory;
 use crate::node::local_groups::LocalGroups;
 use crate::node::many::{Scan, scan_interval};
@@ -38,7 +40,7 @@ use crate::observation::clock::ClusterClock;
 use crate::observation::peers::{Condition, Disk, Table, Trouble};
 use crate::requests::control::{self, method};
 use crate::requests::forward::link_problem;
-use crate::{Event, FormationState, GroupName, GroupSample, MetaState, NodeAt, NodeStanding};
+use crate::{Event, FormationState, GroupName, MetaState, NodeAt, NodeStanding};
 
 pub(crate) use self::probe::PeerReport;
 pub(crate) use self::resources::measure_process;
@@ -184,7 +186,7 @@ impl Monitor {
     ) -> Table {
         let local = self.local();
         let started = Instant::now();
-        let deadline = deadline.min(started + local.config.ask_timeout);
+        let deadline = deadline.min(started + ASK_TIMEOUT);
         let probe = async |peer| match probe::send(&local.transport, peer, deadline).await {
             Some(response) => self.record(peer, response),
             // If the deadline had already passed, the missing response is not the peer's fault.

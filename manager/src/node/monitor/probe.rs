@@ -5,7 +5,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{CallError, RefusalCode, TransportHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::GroupSample;
+use crate::group::GroupSample;
 use crate::observation::peers::Trouble;
 
 /// Returns the age of this node's latest evidence that a quorum accepts it as the group's leader,

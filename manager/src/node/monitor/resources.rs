@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-use quicraft_transport::task::spawn_blocking;
+use quicraft_transport::internal::lock;
+use quicraft_transport::internal::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Monitor, process};
 use crate::data::health::limits::RESOURCE_INTERVAL;
 use crate::data::health::{DiskWatch, Reason, Resource, Usage};
-use crate::lock::lock;
 
 /// The number of measurements per read of the memory limit. The limit rarely changes, and reading
 /// it takes several files.

@@ -22,7 +22,7 @@ use crate::{GroupName, NodeStanding};
 ///
 /// 4,096 events are enough when a node that led a thousand groups dies. Each of those groups emits
 /// events for losing its leader, holding an election and getting a new leader.
-pub const EVENTS_KEPT_MAX: usize = 4_096;
+const EVENTS_KEPT_MAX: usize = 4_096;
 
 /// An event in this node's groups, or in the cluster as this node sees it.
 ///

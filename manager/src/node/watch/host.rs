@@ -2,10 +2,9 @@
 
 use std::sync::Mutex;
 
+use quicraft_transport::internal::lock;
 use serde::{Deserialize, Serialize};
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
-
-use crate::lock::lock;
 
 /// The placeholder for a value that the system does not provide.
 const UNKNOWN: &str = "unknown";
@@ -91,7 +90,7 @@ pub(crate) fn reserve_descriptors() {
     // This keeps sysinfo from holding files open. The first use of sysinfo also raises the soft
     // limit to the hard limit, so it must come before `set_aside` lowers the soft limit.
     sysinfo::set_open_files_limit(0);
-    quicraft_transport::descriptors::set_aside();
+    quicraft_transport::internal::descriptors::set_aside();
 }
 
 fn process_memory(system: &mut System, process: Pid) -> u64 {

@@ -16,11 +16,10 @@ mod membership;
 mod report;
 mod watcher;
 
-pub use assemble::assemble;
 pub use cluster_status::{
     ClusterStatus, GroupHealth, GroupView, MemberView, NodeView, Problem, Reach,
 };
-pub use event::{EVENTS_KEPT_MAX, Event};
+pub use event::Event;
 pub use formation::{FormationReport, FormationStage, FormationState};
 pub use host::HostFacts;
 pub use report::{FollowerReport, GroupReport, LinkReport, LinkStanding, Liveness, NodeReport};

@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::ptr::addr_eq;
 use std::slice::from_ref;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
 use quicraft_transport::TransportHandle;
-use quicraft_transport::task::OwnedTask;
+use quicraft_transport::internal::lock;
+use quicraft_transport::internal::task::OwnedTask;
 use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
@@ -26,11 +27,11 @@ use super::host::Host;
 use super::link_watch::LinkWatch;
 use super::membership::standing_changes;
 use super::report::{LinkReport, NodeReport};
-use crate::lock::lock;
+use crate::group::GroupSample;
 use crate::node::group_table::GroupTable;
 use crate::node::many::{Scan, pause_after_scan};
 use crate::raft_config::TimingWarning;
-use crate::{GroupName, GroupOperations, GroupSample, Meta, MetaState};
+use crate::{GroupName, GroupOperations, Meta, MetaState};
 
 /// The parts of a manager that the watcher reads.
 pub(crate) trait Watched: Send + Sync {
@@ -129,7 +130,7 @@ impl Watcher {
 
     fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
         // The set is consistent between calls, even after a panic.
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.tasks)
     }
 
     /// Returns whether the watcher's tasks have been started and are all still running.
@@ -221,7 +222,7 @@ impl Watch {
 
     fn known(&self) -> MutexGuard<'_, Known> {
         // Poisoning is harmless, because every group is sampled again each time.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 
     /// Samples the groups that were added, and returns a stream of change notifications for each.

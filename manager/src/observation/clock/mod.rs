@@ -12,16 +12,17 @@ use std::time::{Duration, SystemTime};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quicraft_identity::WallClock;
-use quicraft_transport::task::OwnedTask;
-use quicraft_transport::{TransportHandle, chance};
+use quicraft_transport::TransportHandle;
+use quicraft_transport::internal::task::OwnedTask;
+use quicraft_transport::internal::{chance, lock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::agreement::{Range, Sample};
 pub use self::stamper::{ClockReading, Stamper};
+use crate::data::config::ASK_TIMEOUT;
 use crate::data::health::Reason;
-use crate::lock::lock;
 use crate::requests::control::{self, at_most, method};
 
 /// The pause between two comparisons of the nodes' clocks.
@@ -65,7 +66,6 @@ type Source = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 /// effect. The time may be behind the correct clocks by the delay of the network.
 pub struct ClusterClock {
     transport: TransportHandle,
-    ask_timeout: Duration,
     /// Returns the cluster's admitted nodes, or none if there is no cluster.
     nodes: Box<dyn Fn() -> BTreeSet<u64> + Send + Sync>,
     source: Mutex<Source>,
@@ -94,12 +94,10 @@ fn micros(duration: Duration) -> u64 {
 impl ClusterClock {
     pub(crate) fn new(
         transport: TransportHandle,
-        ask_timeout: Duration,
         nodes: impl Fn() -> BTreeSet<u64> + Send + Sync + 'static,
     ) -> Self {
         Self {
             transport,
-            ask_timeout,
             nodes: Box::new(nodes),
             source: Mutex::new(Arc::new(WallClock::system_time)),
             started: Instant::now(),
@@ -113,9 +111,8 @@ impl ClusterClock {
     }
 
     /// Returns the current time, or `None` until a majority of the nodes has responded. Nodes
-    /// compare their clocks only once a [stamped
-    /// group](crate::RaftManager::start_stamped_group) has started, or on
-    /// [request](Self::synchronize).
+    /// compare their clocks only once a group that stamps its commands with the time has started,
+    /// or on [request](Self::synchronize).
     pub fn now(&self) -> Option<SystemTime> {
         self.read().map(|reading| reading.time)
     }
@@ -140,6 +137,7 @@ impl ClusterClock {
     }
 
     /// Returns a future that completes when the time is next corrected, or first becomes known.
+    #[doc(hidden)]
     pub fn corrected(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut offset = self.offset.subscribe();
         async move {
@@ -230,11 +228,10 @@ impl ClusterClock {
     /// Passes `spawn` the task that compares the clocks periodically, unless that task already runs.
     pub(crate) fn follow(self: &Arc<Self>, spawn: impl FnOnce(OwnedTask)) {
         let clock = Arc::downgrade(self);
-        let timeout = self.ask_timeout;
         let follow = async move {
             let mut retry = RETRY_PAUSE;
             while let Some(clock) = clock.upgrade() {
-                let has_majority = clock.synchronize(Instant::now() + timeout).await;
+                let has_majority = clock.synchronize(Instant::now() + ASK_TIMEOUT).await;
                 let pause = if has_majority {
                     retry = RETRY_PAUSE;
                     INTERVAL
@@ -275,7 +272,7 @@ impl ClusterClock {
             return Some(reading);
         }
         loop {
-            let soon = at_most(deadline, self.ask_timeout / 2);
+            let soon = at_most(deadline, ASK_TIMEOUT / 2);
             self.synchronize(soon).await;
             if let Some(reading) = self.read() {
                 return Some(reading);

@@ -16,8 +16,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use quicraft_storage::Digests;
-use quicraft_transport::task::spawn_blocking_on;
-use quicraft_transport::{GroupId, IncarnationError, StoppedIncarnation, TransportHandle};
+use quicraft_transport::internal::task::spawn_blocking_on;
+use quicraft_transport::internal::{StoppedIncarnation, lock};
+use quicraft_transport::{GroupId, IncarnationError, TransportHandle};
 use tokio::time::Instant;
 
 use super::Doubt;
@@ -25,7 +26,6 @@ use super::comparison::{Comparison, describe_outvoted, describe_undecided};
 use crate::GroupName;
 use crate::data::health::Reason;
 use crate::data::meta::{Meta, MetaState};
-use crate::lock::lock;
 
 /// The file in the incarnation's directory that has one line for each of this node's replicas that is
 /// in doubt. The line consists of the group's ID and one of the [`SUFFIXES`].

@@ -11,14 +11,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_storage::Digests;
 use quicraft_transport::NodeId;
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::comparison::SkipReason;
 use super::{Comparison, Doubt, Findings, ReplicaDigest};
+use crate::data::config::{ASK_TIMEOUT, STEP_TIMEOUT};
 use crate::requests::forward::{MemberError, Origin, encoded, method};
 use crate::{GroupClient, GroupProgress, OperationError};
 
@@ -98,7 +99,6 @@ impl Participant {
             ));
         };
         let progress = progress()?;
-        let config = &self.origin.config;
         let soon = |limit| deadline.min(Instant::now() + limit);
         let members: BTreeSet<_> = progress.lag.keys().copied().collect();
         let after = progress.last_log_index.unwrap_or(0);
@@ -106,12 +106,12 @@ impl Participant {
 
         let prepare = Step::Prepare { after };
         let prepared: BTreeSet<_> = self
-            .ask_all(&members, &prepare, soon(config.ask_timeout), &mut skipped)
+            .ask_all(&members, &prepare, soon(ASK_TIMEOUT), &mut skipped)
             .await
             .into_keys()
             .collect();
         if !prepared.is_empty() {
-            timeout_at(soon(config.step_timeout), write_blank)
+            timeout_at(soon(STEP_TIMEOUT), write_blank)
                 .await
                 .map_err(|_| MemberError::late())??;
         }
@@ -151,7 +151,7 @@ impl Participant {
         // A member that misses the result learns it from a later comparison.
         let conclude = Step::Conclude(announced);
         let mut missed = BTreeMap::new();
-        self.ask_all(&prepared, &conclude, soon(config.ask_timeout), &mut missed)
+        self.ask_all(&prepared, &conclude, soon(ASK_TIMEOUT), &mut missed)
             .await;
         Ok(comparison)
     }
@@ -163,7 +163,7 @@ impl Participant {
         node: u64,
         deadline: Instant,
     ) -> Result<(), MemberError> {
-        let deadline = deadline.min(Instant::now() + self.origin.config.ask_timeout);
+        let deadline = deadline.min(Instant::now() + ASK_TIMEOUT);
         let mut missed = BTreeMap::new();
         self.ask_all(members, &Step::Trust { node }, deadline, &mut missed)
             .await;
@@ -244,7 +244,7 @@ impl Participant {
                 // Wait for a digest that is still being computed. This comparison replaces the earlier
                 // one, so a failure of that digest would otherwise go unnoticed.
                 // The last quarter of the leader's timeout is left for the response.
-                let patience = self.origin.config.ask_timeout * 3 / 4;
+                let patience = ASK_TIMEOUT * 3 / 4;
                 drop(timeout(patience, digests.taken()).await);
                 let is_accepted = digests.request(*after);
                 if !is_accepted {
@@ -289,7 +289,7 @@ impl Participant {
         digests: &Digests,
         deadline: Instant,
     ) -> Result<(u64, ReplicaDigest), SkipReason> {
-        timeout(self.origin.config.step_timeout, digests.reached())
+        timeout(STEP_TIMEOUT, digests.reached())
             .await
             .map_err(|_| SkipReason::NotApplied)?;
         let taken = timeout_at(deadline, digests.taken())
@@ -326,8 +326,7 @@ pub(crate) async fn request(
 ) -> Result<Comparison, OperationError> {
     // The deadline is long enough to digest a large state, so first check with a shorter one that
     // the leader responds.
-    let origin = &group.origin;
-    let progress_deadline = deadline.min(Instant::now() + origin.config.step_timeout);
+    let progress_deadline = deadline.min(Instant::now() + STEP_TIMEOUT);
     group.progress(progress_deadline).await?;
 
     // Leave successful comparisons out of the request metrics, because every group is compared

@@ -13,6 +13,7 @@ mod verdict;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 
+use quicraft_transport::internal::lock;
 use quicraft_transport::{NodeId, TransportHandle};
 use tokio::time::Instant;
 
@@ -22,7 +23,6 @@ pub(crate) use self::table::{Fitness, Link, Row, Table};
 pub use self::verdict::{GroupVerdict, Voter, VoterState};
 use crate::RaftManagerConfig;
 use crate::data::meta::{Meta, MetaState, NodeStanding};
-use crate::lock::lock;
 use crate::observation::compare::Findings;
 use crate::observation::timing::Probes;
 use crate::requests::forward::reaches;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
+use quicraft_transport::internal::{Codec as _, RaftCodec, chance, lock};
 use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{
     CallError, GroupId, Lane, LinkStatus, NodeId, Peer, Refusal, RefusalCode, TransportHandle,
-    chance,
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -24,7 +24,6 @@ use super::line::{Exchange, Inbound, Line, LineReport, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
 use crate::data::config::PROBES;
-use crate::lock::lock;
 use crate::requests::forward::encoded;
 
 /// The method of a probe. No group uses this method number, so a node with fixed timing refuses a

@@ -196,7 +196,7 @@ impl PeerRoles {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quicraft_transport::limits::CONTROL_BODY_BYTES_MAX;
+    use quicraft_transport::internal::limits::CONTROL_BODY_BYTES_MAX;
 
     use super::*;
     use crate::requests::forward::encoded;

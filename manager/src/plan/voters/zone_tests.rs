@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{Inputs, Paused, assignments, paused, plan};
+use crate::data::meta::zones::{LEADER_ZONES_MAX, ZONE_BYTES_MAX};
 use crate::data::zones::*;
 use crate::observation::peers::Table;
 use crate::plan::joint::{VoteChange, Way, choose};

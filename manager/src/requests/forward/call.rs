@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::ready;
-use quicraft_transport::limits::CALL_SHARED_BYTES_MAX;
+use quicraft_transport::internal::limits::CALL_SHARED_BYTES_MAX;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::{
     CallError, NodeId, Refusal, RefusalCode, TransportConfig, UnreachableReason,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quicraft_transport::GroupId;
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -14,12 +14,9 @@ use tokio::time::Instant;
 use super::group_queue::GroupQueue;
 use super::pending::{Pending, Question, Response, Served};
 use super::{Guide, MemberError, Origin, encoded, method};
-use crate::data::change::JointChange;
+use crate::data::change::{Changed, GroupGoal, GroupStep, JointChange};
 use crate::requests::trace::Trace;
-use crate::{
-    Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
-    RequestError, Transferred,
-};
+use crate::{GroupName, GroupProgress, GroupRefusal, OperationError, RequestError, Transferred};
 
 /// Includes a request in the metrics, whatever its response is.
 pub(super) const ALWAYS_MEASURED: fn(&[u8]) -> bool = |_| true;

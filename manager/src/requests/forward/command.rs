@@ -5,7 +5,8 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::openraft_010::{CodecError, ValueForm, check_written, written_form};
+use quicraft_transport::internal::{ValueForm, check_written, written_form};
+use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{TransportConfig, TransportHandle};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -143,7 +144,7 @@ mod tests {
     use openraft::impls::leader_id_adv::LeaderId;
     use openraft::type_config::alias::EntryPayloadOf;
     use openraft::{Entry, LogId};
-    use quicraft_transport::openraft_010::encode_value;
+    use quicraft_transport::internal::encode_value;
 
     use super::*;
 

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quicraft_transport::task::detach;
-use quicraft_transport::{batch, chance};
+use quicraft_transport::internal::task::detach;
+use quicraft_transport::internal::{batch, chance, lock};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -21,7 +21,7 @@ use super::pending::{Ended, Pending, Responded};
 use super::retry::{Next, Retry};
 use super::window::{Full, Window};
 use super::{GroupClient, MemberError, Outcome, method};
-use crate::lock::lock;
+use crate::data::config::RETRY_MIN;
 
 /// The number of requests for which an empty queue keeps its memory.
 const KEPT_REQUESTS: usize = 256;
@@ -303,7 +303,7 @@ impl GroupQueue {
             }
             MemberError::NotNow(_) | MemberError::Busy => Delay::Missed {
                 reason,
-                reserve: Some(origin.config.retry_min),
+                reserve: Some(RETRY_MIN),
             },
             _ => Delay::Missed {
                 reason,

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
+use quicraft_transport::internal::lock;
 use quicraft_transport::{Refusal, RefusalCode};
 use tokio::time::Instant;
 
 use super::GroupClient;
-use crate::lock::lock;
 
 /// A source of routing information for a group: either the local Raft or a [`Members`] list.
 pub(crate) trait Guide: Send + Sync {

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quicraft_transport::batch;
-use quicraft_transport::task::TaskOwner;
+use quicraft_transport::internal::task::TaskOwner;
+use quicraft_transport::internal::{batch, lock};
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -21,7 +21,6 @@ use super::group_queue::{GroupQueue, Turn};
 use super::limit::Sample;
 use super::pending::Ended;
 use super::window::{PEER_CALLS_MAX, Window};
-use crate::lock::lock;
 
 /// The queues of a node, by the ID of the leader.
 pub(crate) struct LeaderQueues {

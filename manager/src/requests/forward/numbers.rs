@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::lock::lock;
+use quicraft_transport::internal::lock;
 
 /// Allocates the sequence numbers of a client's commands, starting at 1.
 ///

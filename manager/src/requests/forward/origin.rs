@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::connection_state::Backoff;
+use quicraft_transport::internal::lock;
 use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
@@ -13,9 +14,8 @@ use super::MemberError;
 use super::group_queue::GroupQueue;
 use super::leader_queue::LeaderQueues;
 use super::meter::CommandMeter;
-use crate::data::config::RaftManagerConfig;
+use crate::data::config::{RETRY_MAX, RETRY_MIN, RaftManagerConfig};
 use crate::data::health::{CONTRADICTED, Reason, nodes};
-use crate::lock::lock;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
 /// Returns `true` if `node` is the local node or is currently connected to the local node.
@@ -318,7 +318,7 @@ impl Origin {
     }
 
     pub(crate) fn backoff(&self) -> Backoff {
-        Backoff::new(self.config.retry_min, self.config.retry_max)
+        Backoff::new(RETRY_MIN, RETRY_MAX)
     }
 
     /// Returns the ID and last known address of `node`, for use in an error.

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{RaftTypeConfig, ReadPolicy};
+use quicraft_transport::internal::raft_limits::APPEND_COMMIT_DELAY_MAX;
+use quicraft_transport::internal::task::detach;
+use quicraft_transport::internal::{ValueForm, decode_value};
 use quicraft_transport::link::{CallLane, Request};
-use quicraft_transport::openraft_010::limits::APPEND_COMMIT_DELAY_MAX;
-use quicraft_transport::openraft_010::{ValueForm, decode_value};
-use quicraft_transport::task::detach;
 use quicraft_transport::{NodeId, TransportConfig};
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@
 use std::mem;
 use std::time::Duration;
 
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::connection_state::Backoff;
 use tokio::time::Instant;
 
 use super::MemberError;

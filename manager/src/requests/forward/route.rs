@@ -6,7 +6,7 @@
 use std::mem;
 use std::time::Duration;
 
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::connection_state::Backoff;
 
 use super::MemberError;
 

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use quicraft_transport::GroupId;
-use quicraft_transport::limits::CALLS_IN_FLIGHT_MAX;
+use quicraft_transport::internal::limits::CALLS_IN_FLIGHT_MAX;
 use tokio::time::Instant;
 
 use super::limit::{Limit, Sample};
@@ -153,7 +153,7 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use quicraft_transport::limits::GROUP_CALLS_MAX;
+    use quicraft_transport::internal::limits::GROUP_CALLS_MAX;
 
     use super::super::limit::LIMIT_START;
     use super::*;

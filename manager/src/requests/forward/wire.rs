@@ -6,7 +6,8 @@
 
 use bytes::{Bytes, BytesMut};
 use openraft::ReadPolicy;
-use quicraft_transport::openraft_010::{Codec as _, CodecError, RaftCodec, ValueForm};
+use quicraft_transport::internal::{Codec as _, RaftCodec, ValueForm};
+use quicraft_transport::openraft_010::CodecError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +183,7 @@ pub(crate) const fn policy_body(policy: &ReadPolicy) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use quicraft_transport::openraft_010::decode_value;
+    use quicraft_transport::internal::decode_value;
 
     use super::*;
 

@@ -8,7 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use quicraft_manager::{MetaCommand, MetaRefusal, MetaReply};
-use quicraft_transport::openraft_010::{Captured, CodecError};
+use quicraft_transport::internal::Captured;
+use quicraft_transport::openraft_010::CodecError;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
@@ -124,7 +125,7 @@ mod tests {
     use quicraft_manager::{
         GroupName, GroupSelection, MetaState, NewGroup, NodeRecord, ReleaseCommand,
     };
-    use quicraft_transport::openraft_010::{ValueForm, decode_value};
+    use quicraft_transport::internal::{ValueForm, decode_value};
     use serde::de::DeserializeOwned;
 
     use super::super::Format;

@@ -16,10 +16,11 @@ use bincode::config::standard;
 use bytes::BytesMut;
 use openraft::impls::TokioRuntime;
 use quicraft_manager::{CommandId, MetaCommand, MetaRefusal};
-use quicraft_transport::openraft_010::lean::Lean;
-use quicraft_transport::openraft_010::{
-    CodecError, ValueEncoder, ValueForm, check_decoded, check_written, decode_value,
+use quicraft_transport::internal::{
+    ValueEncoder, ValueForm, check_decoded, check_written, decode_value,
 };
+use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::openraft_010::lean::Lean;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

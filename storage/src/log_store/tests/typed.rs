@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::super::codec::{decode_entry, encode_entry};
 use super::super::format::{HEAD_BYTES, HEADER_BYTES};
 use super::super::limits::APPEND_BYTES;
-use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions, StoredLogs};
+use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 
 /// A command that decodes correctly only if it was encoded with field names, because `memo` is
 /// omitted when it is `None`.
@@ -198,15 +198,6 @@ async fn deleted_group_stays_empty() {
     assert_eq!(store.groups(), [8.into()]);
     assert!(indexes(&mut store.group(GROUP).unwrap()).await.is_empty());
     assert_eq!(store.groups(), [8.into()]);
-
-    // Read the directory while the store is still open.
-    let stored = StoredLogs::read(folder.path()).unwrap();
-    assert_eq!(stored.groups(), [8.into()]);
-    assert!(stored.group::<Named>(GROUP).is_none());
-    let mut reader = stored.group::<Named>(8.into()).unwrap();
-    assert_eq!(reader.indexes(), 0..1);
-    let entries = reader.try_get_log_entries(..).await.unwrap();
-    assert_eq!(entries, [transfer(0)]);
 }
 
 #[tokio::test]

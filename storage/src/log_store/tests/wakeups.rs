@@ -9,7 +9,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::testing::log_id;
 use openraft::type_config::alias::EntryOf;
 use quicraft_transport::GroupId;
-use quicraft_transport::task::yield_once;
+use quicraft_transport::internal::task::yield_once;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

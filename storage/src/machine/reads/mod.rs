@@ -20,8 +20,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use quicraft_transport::batch;
-use quicraft_transport::task::{detach, spawn_blocking};
+use quicraft_transport::internal::task::{detach, spawn_blocking};
+use quicraft_transport::internal::{batch, lock};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -30,7 +30,6 @@ use self::queue::{Next, Queue};
 use self::starts::{COMPUTING_TIME_MAX, STARTING_MAX, Starts, runnable_threads, thread_cpu_time};
 use crate::StorageError;
 use crate::limits::SHORT_WORK_MAX;
-use crate::lock::lock;
 use crate::runner::Runner;
 use crate::short_work::Wakeups;
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quicraft_transport::limits::{CALL_STREAMS_IDLE_MAX, SNAPSHOT_STREAMS_MAX};
+use quicraft_transport::internal::limits::{CALL_STREAMS_IDLE_MAX, SNAPSHOT_STREAMS_MAX};
 use tokio::time::{Duration, Instant};
 
 use crate::client::Clients;

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quicraft::{NodeBuilder, Simulation};
+use quicraft::NodeBuilder;
+use quicraft::internal::Simulation;
 use quicraft_manager::{FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits};
 
 use super::app::App;

@@ -12,7 +12,7 @@ use quicraft_tests::directory::{copied, new_directory};
 use quicraft_tests::lock;
 use quicraft_tests::switch::{SocketOptions, address};
 use quicraft_transport::Transport;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;

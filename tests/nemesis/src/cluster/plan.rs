@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use quicraft_manager::log_store::LogStoreOptions;
-use quicraft_manager::log_store::limits::SEGMENT_BYTES_MIN;
+use quicraft_manager::storage::internal::log_limits::SEGMENT_BYTES_MIN;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{GroupName, RaftManagerConfig, raft_config};
 use quicraft_tests::managed::orders;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use quicraft_tests::cluster::Backup;
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 

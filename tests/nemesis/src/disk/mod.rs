@@ -19,7 +19,7 @@ mod states;
 mod storage;
 mod volume;
 
-use quicraft_manager::log_store::simulation::{Disk, DiskFile};
+use quicraft_manager::storage::internal::simulation::{Disk, DiskFile};
 use quicraft_tests::lock;
 
 pub use self::group::{DiskView, GroupDisk};

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quicraft_manager::health::DiskSpace;
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::internal::DiskSpace;
+use quicraft_manager::storage::internal::SimulatedWork;
 use quicraft_tests::lock;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

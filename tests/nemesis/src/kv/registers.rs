@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{Bytes, BytesMut};
 use openraft::type_config::alias::StoredMembershipOf;
 use quicraft_manager::{CommandId, SessionLimits, SessionTable};
-use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::internal::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Full, KvCommand, Order, Request};

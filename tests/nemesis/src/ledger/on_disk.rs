@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quicraft::{Bookmark, Context, Digest, DurableStateMachine, Queryable, StreamingStateMachine};
-use quicraft_transport::openraft_010::LargeValue;
+use quicraft_transport::internal::LargeValue;
 
 use super::data::{Command, Ledger, Query, Response};
 use crate::disk::{Power, StateFile, StateFiles};

@@ -121,7 +121,7 @@ impl Case {
 /// If the runtime cannot be created.
 pub fn simulate<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
     quicraft_entropy::seed(seed);
-    quicraft_transport::task::run_blocking_work_inline();
+    quicraft_transport::internal::task::run_blocking_work_inline();
     let runtime = Builder::new_current_thread()
         // There are no real sockets, so the I/O driver is not needed.
         .enable_time()

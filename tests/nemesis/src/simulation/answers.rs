@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_admin::diagnosis::{Diagnosis, Severity};
-use quicraft_admin::overview::{Overview, Role};
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_admin::internal::diagnosis::{Diagnosis, Severity};
+use quicraft_admin::internal::overview::{Overview, Role};
+use quicraft_manager::storage::internal::SimulatedWork;
 use quicraft_manager::{ChangeOptions, GroupName, RaftManager};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::storage::internal::SimulatedWork;
 use tokio::time::{Instant, sleep};
 
 use super::injector::Injector;

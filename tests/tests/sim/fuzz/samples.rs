@@ -2,8 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 use quicraft_tests::sim::{RawHello, confirm};
-use quicraft_transport::frame::{Frame, FrameKind, Lane, PROTOCOL_VERSION};
-use quicraft_transport::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
+use quicraft_transport::internal::frame::{
+    Frame, FrameKind, Lane, PROTOCOL_VERSION, RAFT_WIRE_VERSION,
+};
+use quicraft_transport::internal::{Codec, RaftCodec};
 use quicraft_transport::{GroupId, TraceContext};
 
 /// A corpus file: its name, which says whether it is valid, and its contents.
@@ -178,7 +180,7 @@ fn welcomes() -> Vec<Sample> {
         ),
         bad(
             "codec",
-            welcome(PROTOCOL_VERSION, 1, |hello| hello.codec = CODEC_ID + 1),
+            welcome(PROTOCOL_VERSION, 1, |hello| hello.codec = RaftCodec::ID + 1),
         ),
         bad(
             "raft-wire",

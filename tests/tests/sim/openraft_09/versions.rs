@@ -3,7 +3,8 @@
 
 use openraft09::Vote;
 use quicraft_tests::raft09::{Groups09, config09};
-use quicraft_transport::openraft_010::{Codec, NodeIds, RaftCodec};
+use quicraft_transport::internal::{Codec, RaftCodec};
+use quicraft_transport::openraft_010::NodeIds;
 
 use crate::*;
 

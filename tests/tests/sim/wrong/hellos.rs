@@ -1,6 +1,6 @@
 //! Invalid `Hello` and `Welcome` messages from a peer with a valid certificate.
 
-use quicraft_transport::frame::{PROTOCOL_VERSION, Versions};
+use quicraft_transport::internal::frame::{PROTOCOL_VERSION, Versions};
 use quinn::{Connection, ConnectionError};
 
 use super::forge::node_params;

@@ -37,7 +37,7 @@ impl Manners {
             shown: Some(shown),
             asks: true,
             refuses: None,
-            alpn: vec![quicraft_certs::ALPN.to_vec()],
+            alpn: vec![quicraft_certs::internal::ALPN.to_vec()],
         }
     }
 }

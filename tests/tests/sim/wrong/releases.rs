@@ -1,7 +1,7 @@
 //! Replays recorded bytes from other protocol versions, and checks that they are served or refused
 //! as PROTOCOL.md specifies.
 
-use quicraft_transport::frame::Versions;
+use quicraft_transport::internal::frame::Versions;
 use quinn::RecvStream;
 
 use super::forge::node_params;

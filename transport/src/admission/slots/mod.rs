@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv6Addr};
 /// The limits on concurrent handshakes with unauthenticated peers. The values come from the
 /// handshake settings of [`TransportConfig`](crate::TransportConfig), and are validated there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlaceLimits {
+pub(crate) struct PlaceLimits {
     /// Once this many handshake slots are occupied, a new peer must validate its address before it
     /// gets a slot.
     pub soft: usize,
@@ -31,7 +31,7 @@ pub struct PlaceLimits {
 
 /// The counts of occupied handshake slots at the moment when a connection attempt arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlacesTaken {
+pub(crate) struct PlacesTaken {
     /// The total number of occupied handshake slots.
     pub all: usize,
     /// The number of slots that count against the unreserved capacity. These are held by attempts
@@ -44,7 +44,7 @@ pub struct PlacesTaken {
 
 /// An incoming connection attempt, as described by its first packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Knock {
+pub(crate) struct Knock {
     /// The source IP address of the packet, which may be spoofed.
     pub address: IpAddr,
     /// Whether the packet carries a Retry token that this node sent to the packet's source address.
@@ -56,7 +56,7 @@ pub struct Knock {
 /// The decision about an incoming connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Reception {
+pub(crate) enum Reception {
     /// Give the connection attempt a handshake slot and start the TLS handshake.
     Accept,
     /// Ask the sender to validate its address by retrying with a token. This node keeps no state
@@ -70,7 +70,7 @@ pub enum Reception {
 }
 
 /// Decides how to handle a connection attempt, given the currently occupied slots.
-pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) -> Reception {
+pub(crate) const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) -> Reception {
     // Protocol rule T6: decide whether the attempt is ignored or must validate its address first.
     let room_for_strangers = taken.strangers < limits.max - limits.reserved;
     if !knock.validated {
@@ -128,14 +128,14 @@ const fn source(knock: &Knock) -> Source {
 /// An occupied handshake slot. Release it with [`Places::give_back`].
 #[derive(Debug)]
 #[must_use = "the slot leaks unless it is passed to `give_back`"]
-pub struct Place {
+pub(crate) struct Place {
     stranger: bool,
     source: Option<Source>,
 }
 
 /// Tracks the occupied handshake slots.
 #[derive(Debug)]
-pub struct Places {
+pub(crate) struct Places {
     limits: PlaceLimits,
     all: usize,
     strangers: usize,
@@ -146,7 +146,7 @@ pub struct Places {
 
 impl Places {
     /// Creates a tracker with all slots free.
-    pub fn new(limits: PlaceLimits) -> Self {
+    pub(crate) fn new(limits: PlaceLimits) -> Self {
         Self {
             limits,
             all: 0,
@@ -157,7 +157,7 @@ impl Places {
 
     /// Returns the counts of occupied slots that are needed to decide whether to accept a
     /// connection attempt.
-    pub fn taken(&self, knock: &Knock) -> PlacesTaken {
+    pub(crate) fn taken(&self, knock: &Knock) -> PlacesTaken {
         let of_source = self.of_source.get(&source(knock)).copied().unwrap_or(0);
         PlacesTaken {
             all: self.all,
@@ -167,7 +167,7 @@ impl Places {
     }
 
     /// Decides how to handle a connection attempt, and allocates a slot if the attempt is accepted.
-    pub fn receive(&mut self, knock: &Knock) -> (Reception, Option<Place>) {
+    pub(crate) fn receive(&mut self, knock: &Knock) -> (Reception, Option<Place>) {
         let reception = receive(&self.limits, self.taken(knock), knock);
         match reception {
             Reception::Accept => (reception, Some(self.take(knock))),
@@ -199,7 +199,7 @@ impl Places {
     }
 
     /// Releases a slot, after the peer has completed TLS or the connection has ended.
-    pub fn give_back(&mut self, place: Place) {
+    pub(crate) fn give_back(&mut self, place: Place) {
         self.all = self.all.saturating_sub(1);
         if place.stranger {
             self.strangers = self.strangers.saturating_sub(1);

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use quicraft_identity::{PeerRole, RefusalNote};
+use quicraft_identity::PeerRole;
+use quicraft_identity::internal::RefusalNote;
 use quinn::Incoming;
 use tokio::time::timeout;
 

@@ -9,7 +9,8 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use quicraft_identity::{PeerRole, RefusalNote};
+use quicraft_identity::PeerRole;
+use quicraft_identity::internal::RefusalNote;
 use tokio::time::{Instant, timeout};
 
 use crate::PeerAddress;

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use quicraft_identity::{CertificateRefusal, NodeId, RefusalNote};
+use quicraft_identity::internal::RefusalNote;
+use quicraft_identity::{CertificateRefusal, NodeId};
 use quinn::{ConnectError, ConnectionError, TransportErrorCode};
 
 use crate::admission::AdmissionRefusal;

@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use quicraft_identity::RefusalNote;
+use quicraft_identity::internal::RefusalNote;
 use tokio::time::timeout;
 
 use super::dial::connect;
 use crate::PeerAddress;
+use crate::address::canonical;
 use crate::close::CloseCode;
 use crate::limits::HANDSHAKE_LIMIT;
 use crate::link::lookups::look_up;
@@ -36,8 +37,7 @@ impl Peer {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn is_at(&self, addresses: &[PeerAddress]) -> Option<bool> {
-        let linked = self.state.usable()?.quic.remote_address();
-        let linked = SocketAddr::new(linked.ip().to_canonical(), linked.port());
+        let linked = canonical(self.state.usable()?.quic.remote_address());
 
         let mut targets = Vec::new();
         for address in addresses {

@@ -12,9 +12,8 @@
 use std::sync::Arc;
 
 use bytes::Buf;
-use quicraft_identity::{
-    CertificateRefusal, CredentialStore, PeerCertificate, RefusalNote, TlsError,
-};
+use quicraft_identity::internal::RefusalNote;
+use quicraft_identity::{CertificateRefusal, CredentialStore, PeerCertificate, TlsError};
 use quinn::VarInt;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::rustls::pki_types::CertificateDer;
@@ -211,7 +210,7 @@ impl QuicSetup {
     /// Returns the configuration for one dial. If the acceptor's certificate is rejected, the
     /// reason is recorded in `note`.
     pub(crate) fn client(&self, note: &RefusalNote) -> Result<quinn::ClientConfig, QuicSetupError> {
-        let tls = quicraft_identity::client_config_noting(&self.credentials, note)?;
+        let tls = quicraft_identity::internal::client_config_noting(&self.credentials, note)?;
         let tls = QuicClientConfig::try_from(tls)?;
         let mut client = quinn::ClientConfig::new(Arc::new(tls));
         client.transport_config(Arc::clone(&self.dialling));
@@ -241,7 +240,7 @@ fn server_tls(
     credentials: &Arc<CredentialStore>,
     note: &RefusalNote,
 ) -> Result<Arc<QuicServerConfig>, QuicSetupError> {
-    let tls = quicraft_identity::server_config_noting(credentials, note)?;
+    let tls = quicraft_identity::internal::server_config_noting(credentials, note)?;
     Ok(Arc::new(QuicServerConfig::try_from(tls)?))
 }
 

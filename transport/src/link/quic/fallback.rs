@@ -19,6 +19,7 @@ use std::time::Duration;
 use quinn::ConnectionStats;
 use tokio::time::Instant;
 
+use crate::address::canonical;
 use crate::limits::BATCH_PAUSE_MIN;
 use crate::lock::lock;
 
@@ -107,11 +108,6 @@ struct Pause {
 pub(crate) struct Fallbacks {
     pauses: Mutex<BTreeMap<SocketAddr, Pause>>,
     unmarked: Mutex<BTreeSet<SocketAddr>>,
-}
-
-/// Returns the same value for an IPv4 address and for its mapped form on a dual-stack socket.
-const fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 impl Fallbacks {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
-use crate::{Event, TransportConfig};
+use crate::Event;
+use crate::limits::SOCKET_BUFFER_BYTES;
 
 /// Binds a UDP socket. An IPv6 socket also handles IPv4 if the system supports dual-stack sockets.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
@@ -35,8 +36,8 @@ pub(crate) struct OpenedSocket {
 }
 
 /// Enlarges the buffers of `socket`, and registers it with the current tokio runtime.
-pub(crate) fn open(socket: UdpSocket, config: &TransportConfig) -> io::Result<OpenedSocket> {
-    let wanted = config.socket_buffer_bytes;
+pub(crate) fn open(socket: UdpSocket) -> io::Result<OpenedSocket> {
+    let wanted = SOCKET_BUFFER_BYTES;
     let granted = enlarge_buffers(&socket, wanted)?;
     let buffer_warning = (granted < wanted).then_some(Event::SocketBufferSmall { wanted, granted });
     let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime);

@@ -38,7 +38,7 @@ impl SparePorts {
         let mut address = local.local_addr()?;
         address.set_port(0);
         let socket = socket::bind(address).ok()?;
-        let opened = socket::open(socket, &local.config).ok()?;
+        let opened = socket::open(socket).ok()?;
         let capped = Arc::new(CappedSocket::new(
             opened.socket,
             &local.config,

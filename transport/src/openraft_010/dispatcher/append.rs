@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::{RaftService, stopped};
 use crate::limits::SESSION_REQUESTS_MAX;
-use crate::openraft_010::sharing;
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
+use crate::raft_common::host_value::sharing;
 use crate::raft_common::offload;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::wire::WireError;

@@ -75,7 +75,7 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     ///
     /// This is called for each append while the node is under load. The result is rounded down to
     /// milliseconds, and limited to
-    /// [`APPEND_COMMIT_DELAY_MAX`](crate::openraft_010::limits::APPEND_COMMIT_DELAY_MAX). Defaults
+    /// [`APPEND_COMMIT_DELAY_MAX`](crate::raft_limits::APPEND_COMMIT_DELAY_MAX). Defaults
     /// to 1 ms.
     fn commit_delay(&self) -> Duration {
         APPEND_COMMIT_WINDOW

@@ -157,7 +157,6 @@ where
 
     /// Creates a service like [`with_ids`](Self::with_ids), for a caller that has already dealt with a
     /// lost log. This method is for Quicraft's other crates.
-    #[doc(hidden)]
     pub fn unchecked(
         handle: &TransportHandle,
         group: GroupId,
@@ -211,7 +210,6 @@ where
 
     /// Declares that the application passes concurrent writes to openraft together, with
     /// `client_write_many`. The leader then no longer yields to writers between append requests.
-    #[doc(hidden)]
     pub fn with_batched_writes(self) -> Self {
         if let Some(listing) = &self.listing {
             listing.set_writes_batched();

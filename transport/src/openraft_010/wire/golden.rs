@@ -12,11 +12,12 @@ use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Membership};
 
 use super::*;
+use crate::frame::RAFT_WIRE_VERSION;
+use crate::openraft_010::CODEC_ID;
 use crate::openraft_010::heartbeat::HEARTBEATS;
 use crate::openraft_010::testing::{
     self, TestConfig, WIDE, append_request, entry, leader_vote, limits, log_id,
 };
-use crate::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
 use crate::raft_common::codec::{Codec, RaftCodec};
 use crate::raft_common::host_value::EntryDecoder;
 use crate::raft_common::snapshot::Offer;

@@ -3,7 +3,7 @@
 //!
 //! openraft's message types are not sent directly, because a field added in a later openraft
 //! version would silently change the bytes. Enums have an explicit tag byte. Any change to the
-//! bytes requires a new [`RAFT_WIRE_VERSION`](super::RAFT_WIRE_VERSION), which is sent in the
+//! bytes requires a new [`RAFT_WIRE_VERSION`](crate::frame::RAFT_WIRE_VERSION), which is sent in the
 //! handshake, and golden tests detect such changes.
 //!
 //! Decoding also checks the conditions that openraft asserts, so that a peer's bytes cannot make a
@@ -40,7 +40,7 @@ pub(crate) use crate::raft_common::wire::SnapshotOfferRequest;
 #[cfg(test)]
 pub(crate) use crate::raft_common::wire::SnapshotReply;
 
-use super::StandardMembership;
+use crate::openraft_010::membership::StandardMembership;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::openraft_version::RaftTypes;
 use crate::raft_common::wire::{WireError, check_voters};

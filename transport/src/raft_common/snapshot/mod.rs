@@ -209,10 +209,9 @@ pub trait SnapshotSink: Send + 'static {
 
     /// Stores a checkpoint, which is the hash of the snapshot data from the start up to this point.
     ///
-    /// This is called once every [`SNAPSHOT_MARK_BYTES`](crate::raft_limits::SNAPSHOT_MARK_BYTES)
-    /// bytes.
-    /// After a crash, [`HashedPrefix::verify`] uses the checkpoints to find out how much of the
-    /// data is valid. The default implementation ignores them.
+    /// This is called once every 4 MiB. After a crash, [`HashedPrefix::verify`] uses the
+    /// checkpoints to find out how much of the data is valid. The default implementation ignores
+    /// them.
     ///
     /// # Errors
     ///

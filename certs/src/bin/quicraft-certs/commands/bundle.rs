@@ -5,10 +5,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{
-    Audience, CertificateDer, CertificateFacts, ClusterName, CrlFacts, Serial, StagedFiles, Trust,
-    TrustLimits, WallClock, is_crl_of, pem_text,
+use quicraft_certs::internal::{
+    Audience, CertificateFacts, CrlFacts, StagedFiles, is_crl_of, pem_text,
 };
+use quicraft_certs::{CertificateDer, ClusterName, Serial, Trust, TrustLimits, WallClock};
 use rustls_pki_types::CertificateRevocationListDer;
 
 use crate::date::{date, distance};

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
-use quicraft_certs::{Audience, Authority, AuthorityOptions, ClusterName, StagedFiles, WallClock};
+use quicraft_certs::internal::{Audience, AuthorityOptions, StagedFiles};
+use quicraft_certs::{Authority, ClusterName, WallClock};
 
 use crate::date::{DAY, date, time};
 use crate::failure::Failure;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{Audience, CrlOptions, Overwrite, Revocation, StagedFiles};
+use quicraft_certs::internal::{Audience, CrlOptions, Overwrite, Revocation, StagedFiles};
 
 use crate::authority::{AuthorityArgs, OpenAuthority};
 use crate::date::{DAY, date, time};

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
+use quicraft_certs::internal::{CRL_NOTICE, CertificateFacts, CrlFacts, StagedFiles, is_crl_of};
 use quicraft_certs::{
-    CRL_NOTICE, CertificateDer, CertificateFacts, CertificateRefusal, ClusterName, CredentialError,
-    CredentialFiles, CredentialPart, CredentialSettings, Credentials, CrlFacts, InvalidTrust,
-    NodeId, PeerCertificate, StagedFiles, WallClock, is_crl_of,
+    CertificateDer, CertificateRefusal, ClusterName, CredentialError, CredentialFiles,
+    CredentialPart, CredentialSettings, Credentials, InvalidTrust, NodeId, PeerCertificate,
+    WallClock,
 };
 use rustls_pki_types::CertificateRevocationListDer;
 use serde_json::json;

@@ -4,9 +4,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quicraft_certs::{
-    CertificateDer, CertificateRequest, pem_text, private_key_hash, read_private_key,
-};
+use quicraft_certs::internal::{pem_text, private_key_hash, read_private_key};
+use quicraft_certs::{CertificateDer, CertificateRequest};
 use rustls_pki_types::pem::SectionKind;
 
 use crate::failure::Failure;

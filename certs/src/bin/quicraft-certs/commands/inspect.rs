@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::slice;
 
 use clap::Args;
-use quicraft_certs::{
-    CertificateDer, CertificateRequest, CrlFacts, PeerCertificate, WallClock, pem_text,
-};
+use quicraft_certs::internal::{CrlFacts, pem_text};
+use quicraft_certs::{CertificateDer, CertificateRequest, PeerCertificate, WallClock};
 use rustls_pki_types::CertificateRevocationListDer;
 use rustls_pki_types::pem::SectionKind;
 use serde_json::{Value, json};

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{CertificateFacts, WallClock};
+use quicraft_certs::WallClock;
+use quicraft_certs::internal::CertificateFacts;
 
 use crate::date::{DAY, date, distance};
 use crate::failure::Failure;

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quicraft_certs::{Audience, NodeIdentity, NodeRequest, StagedFiles, read_private_key};
+use quicraft_certs::NodeIdentity;
+use quicraft_certs::internal::{Audience, NodeRequest, StagedFiles, read_private_key};
 
 use crate::failure::Failure;
 use crate::folder::{certificate_file, commit, key_file, overwrite};

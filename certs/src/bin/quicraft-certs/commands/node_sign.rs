@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quicraft_certs::{AuthorityError, CertificateRequest, read_public};
+use quicraft_certs::internal::read_public;
+use quicraft_certs::{AuthorityError, CertificateRequest};
 
 use crate::authority::{AuthorityArgs, Key, LifeArgs, OpenAuthority};
 use crate::failure::Failure;

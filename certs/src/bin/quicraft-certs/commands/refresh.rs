@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quicraft_certs::{Audience, CredentialFiles, Overwrite, StagedFiles};
+use quicraft_certs::CredentialFiles;
+use quicraft_certs::internal::{Audience, Overwrite, StagedFiles};
 
 use super::crl::ListArgs;
 use super::needs_renewal::due;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quicraft_certs::internal::{private_key_hash, read_private_key, read_public};
 use quicraft_certs::{
     CertificateDer, CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate,
-    PeerRole, Trust, TrustLimits, WallClock, check, private_key_hash, read_private_key,
-    read_public,
+    PeerRole, Trust, TrustLimits, WallClock, check,
 };
 use zeroize::Zeroizing;
 

@@ -170,7 +170,7 @@ async fn the_page_shows_and_changes_the_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_of_a_node_is_read_only_and_shows_markup_as_text() {
     use quicraft::{NodeBuilder, StateMachine};
-    use quicraft_storage::restart::LostFile;
+    use quicraft_storage::internal::restart::LostFile;
     use serde::{Deserialize, Serialize};
 
     #[derive(Default, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use super::drive::{Change, Target};
 use super::record::match_record;
 use crate::GroupName;
 use crate::cluster::operations::planner::Planner;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::{
     GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NodeStanding,
@@ -172,7 +173,7 @@ impl Change<'_> {
 
         let mut commands = assignments(&state, &planned);
         let mut options = self.options.clone();
-        options.deadline = at_most(options.deadline, cluster.config().step_timeout);
+        options.deadline = at_most(options.deadline, STEP_TIMEOUT);
         let table = &table;
         let options = &options;
         let mut work = Vec::new();

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::stream::{self, StreamExt as _};
-use quicraft_transport::chance;
-use quicraft_transport::connection_state::Backoff;
+use quicraft_transport::internal::chance;
+use quicraft_transport::internal::connection_state::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::{ChangeOptions, ChangeReport, GroupChange};
@@ -21,6 +21,7 @@ use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::cluster::settings::releases;
 use crate::cluster::{AskError, Cluster};
 use crate::data::change::{ChangePoint, ChangeStep, Changed, GroupGoal, GroupStep, JointChange};
+use crate::data::config::{ASK_TIMEOUT, RETRY_MAX, RETRY_MIN, STEP_TIMEOUT};
 use crate::data::error::{ClusterError, cause};
 use crate::data::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::plan::joint::{VoteChange, Way, choose};
@@ -339,11 +340,10 @@ impl<'a> Change<'a> {
         group: &GroupName,
         on_pause: impl Fn(&str),
     ) -> Result<GroupChange, OperationError> {
-        let config = self.cluster.config();
         let started = Instant::now();
         let mut steps = Vec::new();
         let mut last = "the deadline passed before work on this group started".to_owned();
-        let mut backoff = Backoff::new(config.retry_min, config.retry_max);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while Instant::now() < self.options.deadline {
             // Read the state on every iteration, because the goal may have changed.
             let state = self.await_bootstrap(group).await?;
@@ -423,7 +423,7 @@ impl<'a> Change<'a> {
             self.cluster.directory.find(group)?
         };
         // Limit each request, so that a failed one leaves time for retries.
-        let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
+        let deadline = at_most(self.options.deadline, STEP_TIMEOUT);
 
         let mut request = StepRequest::Change;
         if self.options.observer.is_some() || self.may_change_jointly(group) {
@@ -524,7 +524,7 @@ impl<'a> Change<'a> {
         if cluster.meta.state().standing(self.node) != Some(NodeStanding::Joining) {
             return Ok(true);
         }
-        let deadline = at_most(self.options.deadline, cluster.config().step_timeout);
+        let deadline = at_most(self.options.deadline, STEP_TIMEOUT);
         let replica = cluster.local.operations(group)?;
         let progress = replica.progress(deadline).await?;
         let is_lag_known = matches!(progress.lag.get(&self.node), Some(Some(_)));
@@ -586,7 +586,7 @@ impl<'a> Change<'a> {
             group: group.clone(),
             id,
         };
-        let deadline = at_most(self.options.deadline, cluster.config().ask_timeout);
+        let deadline = at_most(self.options.deadline, ASK_TIMEOUT);
         if self.node == cluster.me() {
             Ok(self.replicas.close(&close, deadline).await?)
         } else {

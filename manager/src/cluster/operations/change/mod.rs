@@ -72,13 +72,8 @@ impl ChangeOptions {
         }
     }
 
-    /// Sets the number of groups to change concurrently.
-    pub const fn parallel(mut self, groups: usize) -> Self {
-        self.parallelism = Some(groups);
-        self
-    }
-
     /// Sets the observer to notify of each step.
+    #[doc(hidden)]
     pub fn observed(mut self, observer: Arc<dyn ChangeObserver>) -> Self {
         self.observer = Some(observer);
         self

@@ -7,6 +7,7 @@ use super::drive::Change;
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::replicas::Replicas;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::{GroupRole, NodeStanding};
 use crate::requests::control::at_most;
@@ -28,7 +29,7 @@ pub(in crate::cluster) async fn match_record(
     let Ok(client) = cluster.directory.placed(group) else {
         return Ok(());
     };
-    let deadline = at_most(options.deadline, cluster.config().step_timeout);
+    let deadline = at_most(options.deadline, STEP_TIMEOUT);
     let progress = client
         .progress(deadline)
         .await

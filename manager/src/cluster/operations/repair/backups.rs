@@ -12,12 +12,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::{AskError, Cluster};
 use crate::data::backup::{BackupError, BackupFile, BackupHeader, BackupKind, BackupProgress};
-use crate::lock::lock;
 
 /// The maximum number of files that are being verified or are remembered. A new file evicts the
 /// oldest one.

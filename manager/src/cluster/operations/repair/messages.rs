@@ -121,7 +121,7 @@ impl TakeOver {
 
 #[cfg(test)]
 mod tests {
-    use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+    use quicraft_transport::internal::{Codec as _, RaftCodec};
 
     use super::*;
     use crate::requests::forward::encoded;

@@ -39,6 +39,7 @@ use super::change::{Change, ChangeOptions, match_record};
 use crate::GroupName;
 use crate::cluster::{Cluster, Membership};
 use crate::data::backup::GroupHead;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::data_loss::GroupRecovery;
 use crate::data::error::ClusterError;
 use crate::data::meta::{GroupRole, MetaCommand, MetaState};
@@ -346,7 +347,7 @@ impl Repair<'_> {
             }
         }
 
-        let deadline = Instant::now() + self.cluster.config().step_timeout;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let mut requests = Vec::new();
         for (node, assignment) in assignments {
             requests.push(self.ask_to_take_over(node, assignment, deadline));
@@ -386,7 +387,7 @@ impl Repair<'_> {
         let cluster = self.cluster;
         let replicas = &self.membership.replicas;
         let mut options = options.clone();
-        options.deadline = at_most(options.deadline, cluster.config().step_timeout);
+        options.deadline = at_most(options.deadline, STEP_TIMEOUT);
         let options = &options;
 
         let skipped: BTreeSet<_> = findings.skipped.iter().map(|group| &group.name).collect();

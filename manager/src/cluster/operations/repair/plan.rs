@@ -11,6 +11,7 @@ use super::{backup_of, read_backup, refused, request};
 use crate::cluster::Membership;
 use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::data::backup::GroupHead;
+use crate::data::config::STEP_TIMEOUT;
 use crate::data::data_loss::RepairReport;
 use crate::data::error::ClusterError;
 use crate::data::meta::MetaState;
@@ -45,7 +46,7 @@ pub(super) async fn plan_within(
     slow_backup: SlowBackup,
 ) -> Result<RepairReport, ClusterError> {
     let cluster = &*membership.cluster;
-    let current = switched_state(cluster, at_most(deadline, cluster.config().step_timeout));
+    let current = switched_state(cluster, at_most(deadline, STEP_TIMEOUT));
     let mut state = MetaState::clone(&*current.await?);
 
     let request = request(cluster, nodes, backup)?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
+use quicraft_transport::internal::lock;
 use quicraft_transport::{NodeId, Standing};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -17,7 +18,6 @@ use crate::data::backup::{BackupError, FileReader, GroupHead};
 use crate::data::meta::MetaCommand;
 use crate::data::operations::{Intent, OperationCommand, Outcome, Repaired};
 use crate::group::{BackupChanged, NewestLogs, Repairable, Takeover};
-use crate::lock::lock;
 use crate::{ClusterError, FactoryError, GroupName};
 
 /// The reason why a node has not taken over its groups.

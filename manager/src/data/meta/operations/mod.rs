@@ -25,7 +25,7 @@ use crate::GroupName;
 pub const RUNNING_MAX: usize = 256;
 
 /// The number of ended operations whose outcomes are kept.
-pub const ENDED_MAX: usize = 64;
+pub(crate) const ENDED_MAX: usize = 64;
 
 /// The recorded operations of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct Operations {
     pub last_id: u64,
     /// The operations in progress, oldest first.
     pub running: Vec<Operation>,
-    /// The latest [`ENDED_MAX`] operations that have ended, in the order in which they ended.
+    /// The latest 64 operations that have ended, in the order in which they ended.
     pub ended: VecDeque<(Operation, Outcome)>,
     /// The latest repair of each group that has ever lost its majority, by group ID.
     pub repaired: BTreeMap<u64, Repaired>,

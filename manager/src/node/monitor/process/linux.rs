@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use procfs::process::Process;
 use procfs::{Current as _, Meminfo, ProcError, ProcResult, ProcessCGroup};
-use quicraft_transport::descriptors::with_reserve;
+use quicraft_transport::internal::descriptors::with_reserve;
 use sysinfo::System;
 
 use crate::data::health::Usage;

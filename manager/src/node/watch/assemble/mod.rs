@@ -22,14 +22,8 @@ use crate::{GroupName, GroupRecord, GroupRole, MetaState, NodeStanding};
 /// A node is never considered alive based on stale information. A node counts as a group's leader
 /// only if it sent a report itself, and a majority acknowledged it within the election timeout. The
 /// liveness of each follower comes from that leader's report.
-pub fn assemble(
-    reports: BTreeMap<u64, Result<NodeReport, String>>,
-    meta: &MetaState,
-) -> ClusterStatus {
-    assemble_with(reports, meta, Observations::default())
-}
-
-/// Works like [`assemble`], and also bases the verdicts on this node's own `observations`.
+///
+/// The verdicts are also based on this node's own `observations`.
 pub(crate) fn assemble_with(
     reports: BTreeMap<u64, Result<NodeReport, String>>,
     meta: &MetaState,

@@ -11,6 +11,10 @@ use crate::node::watch::host::HostFacts;
 use crate::observation::peers::Trouble;
 use crate::{GroupStatus, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord};
 
+fn assemble(reports: BTreeMap<u64, Result<NodeReport, String>>, meta: &MetaState) -> ClusterStatus {
+    assemble_with(reports, meta, Observations::default())
+}
+
 const LIMIT: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_millis(100);
 
@@ -319,7 +323,7 @@ fn bootstrapped_group_with_no_responding_node_is_lost() {
 /// between nodes.
 #[test]
 fn a_report_survives_its_encoding() {
-    use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+    use quicraft_transport::internal::{Codec as _, RaftCodec};
     let report = report_of(2, 5, Some(2));
     let mut bytes = bytes::BytesMut::new();
     RaftCodec::encode(&report, &mut bytes).unwrap();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quicraft_transport::limits::AGE_INTERVAL;
+use quicraft_transport::internal::limits::AGE_INTERVAL;
 use rand::RngExt as _;
 
 use super::Generator;

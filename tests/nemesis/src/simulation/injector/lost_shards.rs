@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quicraft_manager::operations::{Intent, Operation, Outcome};
 use quicraft_manager::recovery::{DataLoss, RepairReport};
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::storage::internal::SimulatedWork;
 use quicraft_manager::{ChangeOptions, ClusterError, NodeStanding, RaftManager};
 use quicraft_tests::directory::new_directory;
 use quicraft_tests::managed::meta_name;

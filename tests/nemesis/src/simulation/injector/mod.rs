@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quicraft_manager::GroupName;
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::storage::internal::SimulatedWork;
 use quicraft_manager::zones::ZonePolicy;
 use quicraft_tests::switch::{Conditions, address};
 use rand::SeedableRng as _;

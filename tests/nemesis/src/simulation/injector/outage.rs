@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quicraft_manager::{GroupName, GroupRole, GroupSample, NodeStanding};
+use quicraft_manager::internal::GroupSample;
+use quicraft_manager::{GroupName, GroupRole, NodeStanding};
 use tokio::time::Instant;
 
 use super::Injector;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft_manager::NodeStanding;
-use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use tokio::time::{Instant, timeout};
 
 use super::Injector;

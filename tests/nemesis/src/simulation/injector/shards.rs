@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quicraft_manager::storage::SimulatedWork;
+use quicraft_manager::storage::internal::SimulatedWork;
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 

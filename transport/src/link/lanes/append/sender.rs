@@ -542,7 +542,7 @@ impl AppendStreamSender {
 
     /// Closes the underlying QUIC stream if no request is in flight. The next request opens a new
     /// QUIC stream. Call this when there has been nothing to send for
-    /// [`SESSION_IDLE`](crate::limits::SESSION_IDLE).
+    /// 10 s.
     pub fn release_idle(&mut self) {
         if self.window.left() == SESSION_REQUESTS_MAX {
             // Dropping a stream between frames finishes it gracefully.

@@ -53,7 +53,6 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
 
     /// Returns the bytes, which must not be relied on until they are [verified](Self::verify). This
     /// function is public only so that Quicraft's other crates can use it.
-    #[doc(hidden)]
     pub fn unverified(&self) -> &[u8] {
         &self.bytes
     }

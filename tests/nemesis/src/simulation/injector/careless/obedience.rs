@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quicraft_admin::diagnosis::{Advice, Diagnosis, Severity, Step};
+use quicraft_admin::internal::diagnosis::{Advice, Diagnosis, Severity, Step};
+use quicraft_admin::internal::overview::Overview;
 use quicraft_admin::links;
-use quicraft_admin::overview::Overview;
 use quicraft_manager::{ChangeOptions, ClusterError};
 use quicraft_tests::cluster::OnNode;
 use rand::seq::{IteratorRandom as _, SliceRandom as _};

@@ -12,7 +12,7 @@ use quicraft_manager::health::Reason;
 use quicraft_manager::recovery::{FinishRestoreError, RestoreOutcome};
 use quicraft_manager::{ChangeOptions, GroupName, GroupSelection, NodeStanding};
 use quicraft_tests::managed::meta_name;
-use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use tokio::time::Instant;
 
 use super::{GRACE, Incident, Violated};
