@@ -202,17 +202,23 @@ async fn invalid_changes_are_refused_and_leave_the_cluster_unchanged() {
     assert_eq!(cluster.node(1).state(), before);
 }
 
-/// After a fatal refusal, the nodes do not try another handshake for five minutes.
 #[tokio::test(start_paused = true)]
-async fn failed_addition_names_a_refusal_that_is_no_longer_recent() {
+async fn addition_of_a_node_without_a_common_protocol_fails_without_waiting() {
     let mut spec = ManagedSpec::new(1..=3, 1);
     spec.versions.insert(4, Versions::new(11, 12).unwrap());
     let mut cluster = ManagedCluster::formed(spec).await;
     cluster.begin(4).await;
-    let error = add_absent(&cluster, 1, 4, 90 * SECOND).await;
-    assert_says(error, "its handshake fails with VERSION_MISMATCH");
+    let options = ChangeOptions::until(after(90 * SECOND));
+    let manager = cluster.manager(1);
+    let (added, took) =
+        timed(manager.add_node(cluster.record(4), GroupSelection::All, &options)).await;
+    assert!(took < 5 * SECOND, "{took:?}");
+    let error = added.unwrap_err();
+    assert_matches!(error, ClusterError::NotUpgraded { node: 4, .. });
+    assert_says(error, "11");
 }
 
+/// After a fatal refusal, the nodes do not try another handshake for five minutes.
 #[tokio::test(start_paused = true)]
 async fn failed_addition_says_that_the_new_node_does_not_know_the_members() {
     let mut cluster = ManagedCluster::of(3, 1).await;

@@ -243,9 +243,9 @@ async fn change_survives_a_crash_of_each_driver() {
 }
 
 /// A node's departure from a group is recorded before the node is removed. If the driver stops in
-/// between, the node keeps its replica until a repeated call completes the change.
+/// between, the leader of `meta` completes the change.
 #[tokio::test(start_paused = true)]
-async fn leaving_node_keeps_its_replica_until_it_is_removed() {
+async fn recorded_departure_is_completed_without_its_caller() {
     let (cluster, point) = (
         ManagedCluster::of(3, 1).await,
         (ChangeStep::NotePlace, true),
@@ -256,11 +256,9 @@ async fn leaving_node_keeps_its_replica_until_it_is_removed() {
         () = points.wait_for(point) => {}
         left = cluster.manager(1).place(3, only(0), None, &options) => panic!("{left:?}"),
     }
-    // Node 3 checks its membership several times during this wait.
-    sleep(LIMIT).await;
-    assert_eq!(cluster.hosts(0), [1, 2, 3]);
-    cluster.place(1, 3, None).await.unwrap();
-    assert_eq!(cluster.hosts(0), [1, 2]);
+    until!(cluster.hosts(0) == [1, 2]);
+    // The node has kept its replica for as long as the group counted on it.
+    assert_eq!(cluster.status(1).voters, [1, 2]);
 }
 
 /// Two concurrent changes affect node 3, and the outdated one finishes last. The group then needs
