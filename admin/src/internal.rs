@@ -13,7 +13,7 @@ pub mod diagnosis {
 pub mod overview {
     pub use crate::overview::{
         CopySeen, GroupSeen, Health, Life, MemberSeen, NodeSeen, OperationSeen, OperationState,
-        Overview, Role, ZoneSeen,
+        Overview, RefusalKind, Role, ZoneSeen,
     };
 }
 

@@ -10,7 +10,7 @@ pub use crate::data::backup::contents::Coverage;
 pub use crate::data::backup::syncing_file::SyncingFile;
 pub use crate::data::change::{Changed, GroupGoal, GroupStep};
 pub use crate::data::config::{ASK_TIMEOUT, RETRY_MAX, RETRY_MIN};
-pub use crate::data::error::{THIS_NODE_IS_STALE, handshake_advice};
+pub use crate::data::error::handshake_advice;
 pub use crate::data::shard_hash::shard_hash;
 pub use crate::group::{FollowerSample, GroupSample, NotServed, OutputRoom, QueryOutput};
 pub use crate::observation::clock::Stamper;

@@ -320,7 +320,7 @@ pub enum ClusterError {
 
 /// The label under which a status reports that a peer refuses this node with `STALE_INCARNATION`. That
 /// code's own label means that the peer is the outdated node.
-pub const THIS_NODE_IS_STALE: &str = "THIS_NODE_IS_STALE";
+pub(crate) const THIS_NODE_IS_STALE: &str = "THIS_NODE_IS_STALE";
 
 /// Returns the remedy for a handshake that was refused with the label `code`.
 pub fn handshake_advice(code: &str) -> &'static str {

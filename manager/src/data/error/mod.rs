@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 
-pub use self::cluster::{ClusterError, THIS_NODE_IS_STALE, handshake_advice};
+pub(crate) use self::cluster::THIS_NODE_IS_STALE;
+pub use self::cluster::{ClusterError, handshake_advice};
 pub(crate) use self::text::cause;
 use crate::data::change::GroupRefusal;
 use crate::{GroupName, InvalidNode};

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::internal::{ValueForm, check_written, written_form};
+use quicraft_transport::internal::{ValueForm, written_form};
 use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::{TransportConfig, TransportHandle};
 use serde::Serialize;
@@ -87,11 +87,6 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         let mut bytes = BUFFER.take();
         bytes.reserve(*BUFFER_BYTES.start());
         let decoded = encode(handle.config(), &command, &mut bytes)?;
-        if decoded.is_some() {
-            let may_ignore = |_field: &str| false;
-            check_written::<T>(&bytes, may_ignore)
-                .map_err(|error| MemberError::Unsendable(error.in_full()))?;
-        }
         let command = decoded.unwrap_or(command);
         let size = bytes.len();
 
@@ -130,8 +125,9 @@ fn encode<T: Serialize + DeserializeOwned>(
 ) -> Result<Option<T>, MemberError> {
     let limit = command_bytes_max(config, ValueForm::Named);
     let encoder = ValueForm::Named.encoder().limiting_depth();
-    let encoded = encoder.write(command, limit, into);
-    let (_, decoded) = encoded.map_err(|error| match error {
+    let may_ignore = |_field: &str| false;
+    let encoded = encoder.write(command, limit, may_ignore, into);
+    let decoded = encoded.map_err(|error| match error {
         CodecError::TooLong { size, .. } => MemberError::TooLarge { size, limit },
         error => MemberError::Unsendable(error.in_full()),
     })?;

@@ -16,9 +16,7 @@ use bincode::config::standard;
 use bytes::BytesMut;
 use openraft::impls::TokioRuntime;
 use quicraft_manager::{CommandId, MetaCommand, MetaRefusal};
-use quicraft_transport::internal::{
-    ValueEncoder, ValueForm, check_decoded, check_written, decode_value,
-};
+use quicraft_transport::internal::{ValueForm, check_decoded, decode_value};
 use quicraft_transport::openraft_010::CodecError;
 use quicraft_transport::openraft_010::lean::Lean;
 use serde::de::DeserializeOwned;
@@ -586,8 +584,8 @@ pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
     command: &T,
     bytes_max: usize,
 ) -> Result<Payload, CodecError> {
-    let encoder = ValueForm::Named.encoder().keeping_names();
-    encode(encoder, command, bytes_max)
+    let may_ignore = |_field: &str| true;
+    encode_request(command, bytes_max, may_ignore)
 }
 
 /// Works like [`encode_command`], but also refuses to lose a field that `T` reads and never writes.
@@ -596,9 +594,12 @@ pub(crate) fn encode_request<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
     may_ignore: fn(&str) -> bool,
 ) -> Result<Payload, CodecError> {
-    let bytes = encode_command(request, bytes_max)?;
-    check_written::<T>(&bytes, may_ignore)?;
-    Ok(bytes)
+    let encoder = ValueForm::Named.encoder().keeping_names();
+    encode(|bytes| {
+        encoder
+            .write(request, bytes_max, may_ignore, bytes)
+            .map(drop)
+    })
 }
 
 /// Encodes a response. The command has already been applied, so a response that has no encoding
@@ -607,18 +608,16 @@ pub(crate) fn encode_response<T: Serialize + DeserializeOwned>(
     response: &T,
 ) -> Result<Payload, CodecError> {
     let encoder = ValueForm::Named.encoder().limiting_depth();
-    encode(encoder, response, usize::MAX)
+    encode(|bytes| encoder.encode(response, usize::MAX, bytes).map(drop))
 }
 
-/// Encodes an application's value, and checks that it decodes to the same value.
-fn encode<T: Serialize + DeserializeOwned>(
-    encoder: ValueEncoder,
-    value: &T,
-    bytes_max: usize,
+/// Returns the bytes that `write` appends to an empty buffer.
+fn encode(
+    write: impl FnOnce(&mut BytesMut) -> Result<(), CodecError>,
 ) -> Result<Payload, CodecError> {
     let mut bytes = BUFFER.take();
     bytes.reserve(BUFFER_BYTES);
-    encoder.encode(value, bytes_max, &mut bytes)?;
+    write(&mut bytes)?;
     if bytes.capacity() > BUFFER_BYTES {
         return Ok(Payload::Shared(bytes.freeze()));
     }

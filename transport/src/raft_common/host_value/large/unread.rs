@@ -47,9 +47,10 @@ pub(super) fn decode_as<T: DeserializeOwned>(
     Ok((value, unread))
 }
 
-struct Decoded<T> {
-    value: T,
-    unread: Vec<Unread>,
+/// A value, and the fields that its input did not have.
+pub(super) struct Decoded<T> {
+    pub(super) value: T,
+    pub(super) unread: Vec<Unread>,
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {

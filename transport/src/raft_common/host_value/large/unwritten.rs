@@ -4,13 +4,69 @@
 //! does not reveal a field with `#[serde(skip)]`, nor the fields of a struct that has or is a
 //! flattened field, nor those inside a tagged or untagged enum.
 
-use serde::Serialize;
+use bytes::BytesMut;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::super::ValueEncoder;
 use super::super::encoding::Encoding;
+use super::super::probe::is_verbatim;
 use super::skipped::skipped_in;
-use super::unread::{self, Unread};
+use super::unread::{self, Decoded, Unread};
 use crate::raft_common::codec::CodecError;
+
+impl ValueEncoder {
+    /// Appends the encoding of `value` like [`Self::encode`], and returns the decoded copy. A
+    /// [`Verbatim`](super::super::Verbatim) value is not checked again, and has no copy.
+    ///
+    /// # Errors
+    ///
+    /// Also returns [`CodecError::UnwrittenField`] if `T` reads a field that it has not written,
+    /// unless `may_ignore` returns `true` for its name.
+    pub fn write<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        bytes_max: usize,
+        may_ignore: fn(&str) -> bool,
+        into: &mut BytesMut,
+    ) -> Result<Option<T>, CodecError> {
+        if is_verbatim(value)
+            && self
+                .write_as(Encoding::MessagePack, value, bytes_max, into)
+                .is_some()
+        {
+            return Ok(None);
+        }
+        match self.encode(&RoundTrip::Original(value), bytes_max, into)? {
+            (_, RoundTrip::Original(_)) => Ok(None),
+            (_, RoundTrip::Copy(Decoded { value, unread })) => {
+                check(&value, unread, may_ignore)?;
+                Ok(Some(value))
+            }
+        }
+    }
+}
+
+/// Lets the encoder's own round trip find the unread fields, which saves decoding the value again.
+enum RoundTrip<'a, T> {
+    Original(&'a T),
+    Copy(Decoded<T>),
+}
+
+impl<T: Serialize> Serialize for RoundTrip<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Original(value) => value.serialize(serializer),
+            Self::Copy(decoded) => decoded.value.serialize(serializer),
+        }
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for RoundTrip<'_, T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Decoded::deserialize(deserializer).map(Self::Copy)
+    }
+}
 
 /// Checks that `T` has written every field that it reads from the encoded value in `bytes`, except for
 /// the fields for whose names `may_ignore` returns `true`.
@@ -210,7 +266,7 @@ mod tests {
             owner: Some(None),
             password: Some(7),
         };
-        let mut bytes = bytes::BytesMut::new();
+        let mut bytes = BytesMut::new();
         let encoder = super::super::super::ValueForm::Named.encoder();
         encoder.encode(&update, usize::MAX, &mut bytes).unwrap();
         assert_ne!(bytes[0], Encoding::MessagePack.tag());
