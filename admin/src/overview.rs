@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::health::{CopyStage, Labelled, Symptom, SymptomKind, Vitals};
+use quicraft_manager::health::{CopyStage, Symptom, SymptomKind, Vitals};
 use quicraft_manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::zones::Zone;
 use quicraft_manager::{
     ClusterError, ClusterStatus, GroupHealth, GroupName, GroupRole, GroupVerdict, GroupView,
-    LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager, Reach,
-    labelled_enum,
+    Labelled, LinkStanding, Liveness, MemberView, MetaState, NodeStanding, NodeView, RaftManager,
+    Reach, labelled_enum,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

@@ -412,7 +412,8 @@ fn rows_of_exports_and_probes() -> Vec<Row> {
 
 /// Protocol rule M19: the vitals of a node have a fixed encoding.
 fn row_of_vitals() -> Row {
-    use crate::data::health::{CredentialExpiry, CrlInUse, Labelled, Symptom, Vitals};
+    use crate::Labelled;
+    use crate::data::health::{CredentialExpiry, CrlInUse, Symptom, Vitals};
 
     let vitals = Vitals {
         is_ready: Some(false),

@@ -160,6 +160,7 @@ pub use data::error::{
     ClusterError, FactoryError, NodeAt, OperationError, RequestError, StartGroupError,
 };
 pub use data::group_name::{GroupName, InvalidGroupName};
+pub use data::label::{Label, Labelled};
 pub use data::meta::{
     ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode, Meta,
     MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry, NodeRecord, NodeStanding,

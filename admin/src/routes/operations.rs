@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
-use quicraft_manager::health::Labelled;
+use quicraft_manager::Labelled;
 use quicraft_manager::operations::{OperationStatus, Outcome};
 use serde::Serialize;
 

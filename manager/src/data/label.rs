@@ -119,7 +119,7 @@ macro_rules! labelled_enum {
             }
         }
 
-        impl $crate::health::Label for $name {
+        impl $crate::Label for $name {
             const ALL: &'static [Self] = &[$(Self::$variant),*];
 
             fn label(self) -> &'static str {

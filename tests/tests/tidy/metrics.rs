@@ -307,7 +307,8 @@ const IMPLIED_REASONS: [(&str, &str); 6] = [
 
 #[test]
 fn every_health_reason_has_an_alert() {
-    use quicraft_manager::health::{Label as _, SymptomKind};
+    use quicraft_manager::Label as _;
+    use quicraft_manager::health::SymptomKind;
 
     let reasons: BTreeSet<_> = SymptomKind::ALL.iter().map(|kind| kind.label()).collect();
 

@@ -5,7 +5,7 @@
 //! operation of its request.
 
 use quicraft_admin::internal::overview::OperationState;
-use quicraft_manager::health::Labelled;
+use quicraft_manager::Labelled;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The commands that only show the state of the cluster.
 
 use quicraft_admin::internal::overview::{Life, MemberSeen, NodeSeen, Overview, Role};
-use quicraft_manager::health::Labelled;
+use quicraft_manager::Labelled;
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};

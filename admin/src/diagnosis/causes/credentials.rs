@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quicraft_identity::CredentialPart;
 use quicraft_identity::internal::approximately;
-use quicraft_manager::health::{CredentialExpiry, CrlInUse, Labelled};
+use quicraft_manager::Labelled;
+use quicraft_manager::health::{CredentialExpiry, CrlInUse};
 
 use super::{Cause, nodes_by};
 use crate::diagnosis::effects::Effect;

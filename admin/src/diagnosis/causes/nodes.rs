@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_manager::NodeStanding;
-use quicraft_manager::health::{Labelled, Symptom, SymptomKind};
+use quicraft_manager::health::{Symptom, SymptomKind};
 use quicraft_manager::internal::handshake_advice;
+use quicraft_manager::{Labelled, NodeStanding};
 
 use super::outage::Outage;
 use super::warnings::is_warning;

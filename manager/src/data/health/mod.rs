@@ -42,7 +42,6 @@ pub(crate) use self::report::{CONTRADICTED, named, nodes};
 pub use self::report::{Health, LowDiskSpace, Reason};
 pub use self::resource::Resource;
 pub use self::vitals::{CredentialExpiry, CrlInUse, Symptom, Vitals};
-pub use crate::data::label::{Label, Labelled};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

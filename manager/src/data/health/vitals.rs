@@ -5,8 +5,8 @@ use quicraft_transport::TransportHandle;
 use serde::{Deserialize, Serialize};
 
 use super::limits::CRLS_REPORTED_MAX;
-use super::{Health, Labelled, Reason, SymptomKind};
-use crate::GroupName;
+use super::{Health, Reason, SymptomKind};
+use crate::{GroupName, Labelled};
 
 /// A node's readiness, problems, disk and credentials, as returned by
 /// [`RaftManager::vitals_of`](crate::RaftManager::vitals_of).

@@ -2,7 +2,8 @@
 
 use metrics::Gauge;
 
-use crate::data::health::{CopyProgress, CopyStage, DiskWatch, Health, Label as _, SymptomKind};
+use crate::Label as _;
+use crate::data::health::{CopyProgress, CopyStage, DiskWatch, Health, SymptomKind};
 
 /// The gauges of the health report.
 #[derive(Debug)]

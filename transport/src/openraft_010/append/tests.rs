@@ -461,12 +461,12 @@ async fn oversized_entry_ends_the_session_after_earlier_entries() {
         panic!("no error")
     };
     let text = error.to_string();
-    for part in ["group 7", "entry 12", "105 bytes", "at most 50"] {
+    for part in ["group 7", "entry 12", "107 bytes", "at most 50"] {
         assert!(text.contains(part), "{text}");
     }
     let expected = UnsendableEntry::TooLarge(OversizedEntry {
         index: 12,
-        size: 105,
+        size: 107,
         limit: 50,
     });
     assert_eq!(*played.unsendable.lock().unwrap(), [expected]);

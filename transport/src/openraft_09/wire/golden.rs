@@ -98,14 +98,15 @@ fn oversized_request_reports_how_many_entries_fit() {
     assert_eq!(whole(&request(&[&first, &at])).len(), 212);
     let frame = encode_append(&request(&[&first, &past]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
-    // Without its length prefix and its tag, an entry takes 60 bytes plus its text.
-    whole(&request(&[&texts(55)]));
-    let frame = encode_append(&request(&[&texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
+    // An entry near the limit is sent without field names, and then takes 5 bytes plus its text.
+    whole(&request(&[&texts(110)]));
+    let frame = encode_append(&request(&[&texts(111)]), LIMITS, &LeaderLog::default()).unwrap();
     let AppendFrame::Unsendable(UnsendableEntry::TooLarge(entry)) = frame else {
         panic!("{frame:?}");
     };
     assert_eq!((entry.index, entry.size, entry.limit), (8, 116, 115));
-    let frame = encode_append(&request(&["a", &texts(56)]), LIMITS, &LeaderLog::default()).unwrap();
+    let frame =
+        encode_append(&request(&["a", &texts(111)]), LIMITS, &LeaderLog::default()).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
 }
 
