@@ -12,7 +12,7 @@ use quicraft_nemesis::runner::{Launcher, Options, parse, run};
 use quicraft_nemesis::simulation::{Kind, SimulationSpec};
 
 /// The seeds that are run once.
-const ONCE: &str = "3,7,11,13,19,22,31,35,61,104,119,122,360,912";
+const ONCE: &str = "3,7,11,13,19,22,31,35,42,61,104,119,122,360,912";
 
 /// The seeds that are run twice. They select the kinds `node`, `whole`, `losses` and `disasters`,
 /// which between them use every source of randomness and every kind of blocking work.
