@@ -16,8 +16,8 @@ pub use crate::openraft_010::membership::StandardMembership;
 pub use crate::raft_common::codec::{BincodeCodec, Codec, RaftCodec};
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub use crate::raft_common::host_value::{
-    Captured, LargeValue, ValueEncoder, ValueForm, Verbatim, check_decoded, check_written,
-    decode_entry_value, decode_own, decode_value, encode_stored_entry, encode_value, fingerprint,
+    Captured, LargeValue, ValueEncoder, ValueForm, Verbatim, check_decoded, decode_entry_value,
+    decode_own, decode_value, decode_written, encode_stored_entry, encode_value, fingerprint,
     had_fingerprint, outline, portable_digest, sharing, written_form,
 };
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quicraft_transport::internal::limits::WAIT_MAX;
-use quicraft_transport::internal::{check_written, fingerprint, had_fingerprint};
+use quicraft_transport::internal::{decode_written, fingerprint, had_fingerprint};
 use quicraft_transport::openraft_010::CodecError;
 
 use super::Shard;
@@ -178,15 +178,12 @@ impl<S: StreamingStateMachine> Shard<S> {
     }
 
     fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
-        let checked = check_written::<S::Response>(response, S::may_ignore);
-        checked
-            .and_then(|()| entry::decode(response))
-            .map_err(|error| {
-                Error::from(Problem::NoResponse {
-                    shard: self.name().clone(),
-                    reason: error.in_full(),
-                })
+        decode_written(response, usize::MAX, S::may_ignore).map_err(|error| {
+            Error::from(Problem::NoResponse {
+                shard: self.name().clone(),
+                reason: error.in_full(),
             })
+        })
     }
 
     fn encode(&self, command: &S::Command) -> Result<Outgoing, Error> {

@@ -12,7 +12,9 @@ use super::digest::{digest, has_digest};
 use super::encoding::Encoding;
 use super::ignored::check_decoded;
 use super::probe::is_verbatim;
-use super::{Captured, ValueEncoder, ValueForm, check_written, decode_up_to, encode_tagged, lists};
+use super::{
+    Captured, ValueEncoder, ValueForm, decode_up_to, decode_written, encode_tagged, lists,
+};
 use crate::raft_common::codec::CodecError;
 use crate::raft_limits::CODEC_INPUT_BYTES_MAX;
 
@@ -178,8 +180,10 @@ pub(crate) fn check_command_is_written<T: Serialize + DeserializeOwned>(
     let may_ignore = |_field: &str| false;
     match encoded {
         _ if is_verbatim(command) => Ok(()),
-        [LISTS, ..] => check_written::<T>(&encode_plainly(command)?, may_ignore),
-        _ => check_written::<T>(encoded, may_ignore),
+        [LISTS, ..] => {
+            decode_written::<T>(&encode_plainly(command)?, usize::MAX, may_ignore).map(drop)
+        }
+        _ => decode_written::<T>(encoded, usize::MAX, may_ignore).map(drop),
     }
 }
 

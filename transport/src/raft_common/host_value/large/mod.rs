@@ -1,5 +1,6 @@
 //! Encodes application values of any size, such as the state of a state machine.
 
+mod owner;
 mod skipped;
 mod unread;
 mod unwritten;
@@ -12,7 +13,7 @@ use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::unwritten::check_written;
+pub use self::unwritten::decode_written;
 use super::digest::{digest, has_digest};
 use super::{ignored, named};
 use crate::large_buffer::LargeBuffer;

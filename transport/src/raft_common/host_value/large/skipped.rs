@@ -1,23 +1,24 @@
 //! Lists the structs in a value, and the fields that `skip_serializing_if` has left out of them.
 
+use std::any::type_name;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use serde::ser::{self, Serialize, Serializer};
 
-type Name = &'static str;
+use super::owner::{Name, Writer};
 
-/// The skipped fields, by the name of each struct or enum that has been serialized with fields.
-pub(super) type Skipped = HashMap<Name, HashSet<Name>>;
+/// The skipped fields of each struct or struct variant that has been serialized.
+pub(super) type Skipped = HashMap<Writer, HashSet<Name>>;
 
 /// Returns `None` if `value` cannot be serialized.
 pub(super) fn skipped_in<T: Serialize>(value: &T) -> Option<Skipped> {
     let mut skipped = Skipped::new();
-    let walker = Walker {
+    let mut walker = Walker {
         skipped: &mut skipped,
-        owner: "",
+        owner: Writer::default(),
     };
-    value.serialize(walker).ok()?;
+    walker.visit(value).ok()?;
     Some(skipped)
 }
 
@@ -25,18 +26,26 @@ pub(super) fn skipped_in<T: Serialize>(value: &T) -> Option<Skipped> {
 struct Walker<'a> {
     skipped: &'a mut Skipped,
     /// The struct or enum whose fields are being visited.
-    owner: Name,
+    owner: Writer,
 }
 
 impl Walker<'_> {
     fn visit<T: Serialize + ?Sized>(&mut self, value: &T) -> fmt::Result {
         value.serialize(Walker {
             skipped: self.skipped,
-            owner: "",
+            owner: Writer {
+                rust_type: type_name::<T>(),
+                ..Writer::default()
+            },
         })
     }
 
-    fn enter(self, owner: Name) -> Self {
+    fn enter(self, name: Name, variant: Option<Name>) -> Self {
+        let owner = Writer {
+            name,
+            variant,
+            ..self.owner
+        };
         self.skipped.entry(owner).or_default();
         Self { owner, ..self }
     }
@@ -52,8 +61,8 @@ macro_rules! leaves {
 
 macro_rules! wrappers {
     ($($method:ident($($argument:ty),*))*) => {$(
-        fn $method<T: Serialize + ?Sized>(self, $(_: $argument,)* value: &T) -> fmt::Result {
-            value.serialize(self)
+        fn $method<T: Serialize + ?Sized>(mut self, $(_: $argument,)* value: &T) -> fmt::Result {
+            self.visit(value)
         }
     )*};
 }
@@ -95,17 +104,17 @@ impl Serializer for Walker<'_> {
     }
 
     fn serialize_struct(self, name: Name, _: usize) -> Result<Self, fmt::Error> {
-        Ok(self.enter(name))
+        Ok(self.enter(name, None))
     }
 
     fn serialize_struct_variant(
         self,
         name: Name,
         _: u32,
-        _: Name,
+        variant: Name,
         _: usize,
     ) -> Result<Self, fmt::Error> {
-        Ok(self.enter(name))
+        Ok(self.enter(name, Some(variant)))
     }
 }
 

@@ -10,24 +10,21 @@ use std::marker::PhantomData;
 use std::mem::{Discriminant, discriminant};
 use std::{fmt, ptr};
 
-use serde::de::value::{self, StrDeserializer};
 use serde::de::{
     self, Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess,
     SeqAccess, VariantAccess, Visitor,
 };
 
-use super::super::encoding::Encoding;
 use super::super::named;
+use super::owner::{Name, Reader, Variant, key_of};
 use crate::raft_common::codec::CodecError;
 
-type Name = &'static str;
 type Names = &'static [Name];
 
 /// A field that the input did not have.
 #[derive(Debug)]
 pub(super) struct Unread {
-    /// The name of the struct or enum that has the field.
-    pub(super) owner: Name,
+    pub(super) owner: Reader,
     /// The field's name and its aliases.
     pub(super) names: Vec<Name>,
 }
@@ -35,15 +32,6 @@ pub(super) struct Unread {
 /// Decodes `bytes`, and also returns the fields that the first value of each struct lacks.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<Unread>), CodecError> {
     let Decoded { value, unread } = named::decode(bytes)?;
-    Ok((value, unread))
-}
-
-/// Works like [`decode`] for a value in any `encoding` that has field names.
-pub(super) fn decode_as<T: DeserializeOwned>(
-    encoding: Encoding,
-    bytes: &[u8],
-) -> Result<(T, Vec<Unread>), CodecError> {
-    let Decoded { value, unread } = encoding.decode(bytes, usize::MAX)?;
     Ok((value, unread))
 }
 
@@ -65,7 +53,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
 #[derive(Default)]
 struct Findings {
     /// The structs and struct variants that have been examined.
-    seen: RefCell<Vec<(Name, Names)>>,
+    seen: RefCell<Vec<(Reader, Names)>>,
     unread: RefCell<Vec<Unread>>,
 }
 
@@ -74,13 +62,13 @@ impl Findings {
         Watched {
             inner,
             findings: self,
-            owner: "",
+            owner: Reader::default(),
             fields: Vec::new(),
         }
     }
 
     /// Wraps a visitor, or the access to the variant, of the enum `owner`.
-    fn watch_enum<T>(&self, inner: T, owner: Name) -> Watched<'_, T> {
+    fn watch_enum<T>(&self, inner: T, owner: Reader) -> Watched<'_, T> {
         Watched {
             owner,
             ..self.watch(inner)
@@ -88,10 +76,21 @@ impl Findings {
     }
 
     /// Wraps the visitor of a struct. One value of each is enough, because attributes apply to all.
-    fn watch_struct<V>(&self, visitor: V, owner: Name, fields: Names) -> Watched<'_, V> {
+    fn watch_struct<'de, V: Visitor<'de>>(
+        &self,
+        visitor: V,
+        mut owner: Reader,
+        fields: Names,
+    ) -> Watched<'_, V> {
+        owner.rust_type = type_name::<V::Value>();
+        let variant_of = |reader: &Reader| reader.variant.map(|variant| variant.id);
         let mut watched = self.watch(visitor);
         let mut seen = self.seen.borrow_mut();
-        let is_same = |other: &(Name, Names)| ptr::eq(other.1, fields) && other.0 == owner;
+        let is_same = |(other, names): &(Reader, Names)| {
+            ptr::eq(*names, fields)
+                && variant_of(other) == variant_of(&owner)
+                && other.rust_type == owner.rust_type
+        };
         if !seen.iter().any(is_same) {
             seen.push((owner, fields));
             watched.owner = owner;
@@ -105,7 +104,7 @@ impl Findings {
 struct Watched<'a, T> {
     inner: T,
     findings: &'a Findings,
-    owner: Name,
+    owner: Reader,
     /// The names of the fields of `owner` that have not been read yet.
     fields: Vec<Name>,
 }
@@ -137,8 +136,7 @@ impl<T> Watched<'_, T> {
 
 /// Returns the variant of the enum `K` that stands for the field `name`.
 fn field_of<'de, K: Deserialize<'de>>(name: &str) -> Option<Discriminant<K>> {
-    let key = K::deserialize(StrDeserializer::<value::Error>::new(name)).ok()?;
-    Some(discriminant(&key))
+    key_of::<K>(name).as_ref().map(discriminant)
 }
 
 macro_rules! forward_requests {
@@ -169,7 +167,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watched<'_, D> {
         fields: Names,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let visitor = self.findings.watch_struct(visitor, name, fields);
+        let owner = Reader {
+            name,
+            ..Reader::default()
+        };
+        let visitor = self.findings.watch_struct(visitor, owner, fields);
         self.inner.deserialize_struct(name, fields, visitor)
     }
 
@@ -179,7 +181,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Watched<'_, D> {
         variants: Names,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let visitor = self.findings.watch_enum(visitor, name);
+        let owner = Reader {
+            name,
+            ..Reader::default()
+        };
+        let visitor = self.findings.watch_enum(visitor, owner);
         self.inner.deserialize_enum(name, variants, visitor)
     }
 
@@ -292,6 +298,12 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Watched<'_, A> {
 impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Watched<'a, A> {
     type Error = A::Error;
     type Variant = Watched<'a, A::Variant>;
+
+    fn variant<K: Deserialize<'de>>(self) -> Result<(K, Self::Variant), A::Error> {
+        let (key, mut contents) = self.variant_seed(PhantomData)?;
+        contents.owner.variant = Some(Variant::of(&key));
+        Ok((key, contents))
+    }
 
     fn variant_seed<S: DeserializeSeed<'de>>(
         self,

@@ -8,11 +8,11 @@ use bytes::BytesMut;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::super::ValueEncoder;
 use super::super::encoding::Encoding;
 use super::super::probe::is_verbatim;
+use super::super::{ValueEncoder, ValueForm, decode_up_to};
 use super::skipped::skipped_in;
-use super::unread::{self, Decoded, Unread};
+use super::unread::{Decoded, Unread};
 use crate::raft_common::codec::CodecError;
 
 impl ValueEncoder {
@@ -68,28 +68,21 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for RoundTrip<'_, T> {
     }
 }
 
-/// Checks that `T` has written every field that it reads from the encoded value in `bytes`, except for
-/// the fields for whose names `may_ignore` returns `true`.
+/// Decodes a value of at most `bytes_max` bytes, and checks that `T` has written every field that it
+/// reads, except for the fields for whose names `may_ignore` returns `true`.
 ///
 /// # Errors
 ///
-/// Returns [`CodecError::UnwrittenField`] if a field was not written, and [`CodecError::Decode`] if
+/// Returns [`CodecError::UnwrittenField`] if a field was not written, and the decoder's error if
 /// `bytes` is not a valid encoding of `T`.
-pub fn check_written<T: Serialize + DeserializeOwned>(
+pub fn decode_written<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
+    bytes_max: usize,
     may_ignore: fn(&str) -> bool,
-) -> Result<(), CodecError> {
-    let Some((&tag, value)) = bytes.split_first() else {
-        return Ok(());
-    };
-    match Encoding::of_tag(tag) {
-        // Without names, a value that lacks a field does not survive its encoding at all.
-        None | Some(Encoding::Positional) => Ok(()),
-        Some(encoding) => {
-            let (value, unread) = unread::decode_as::<T>(encoding, value)?;
-            check(&value, unread, may_ignore)
-        }
-    }
+) -> Result<T, CodecError> {
+    let Decoded { value, unread } = decode_up_to(ValueForm::Named, bytes, bytes_max)?;
+    check(&value, unread, may_ignore)?;
+    Ok(value)
 }
 
 /// Checks that each field which was `unread` when `value` was decoded has been left out only
@@ -106,11 +99,16 @@ pub(super) fn check<T: Serialize>(
 
     let skipped = skipped_in(value).unwrap_or_default();
     for Unread { owner, names } in unread {
+        let mut writers = skipped
+            .iter()
+            .filter(|(writer, _)| owner.reads(writer))
+            .peekable();
         // A struct that is never written is only a way to read another type, as with `from`.
-        if let Some(skipped) = skipped.get(owner)
-            && !names.iter().any(|name| skipped.contains(name))
+        let is_written = writers.peek().is_some();
+        if is_written
+            && !writers.any(|(_, skipped)| names.iter().any(|name| skipped.contains(name)))
         {
-            let field = format!("{owner}.{}", names.join(" or "));
+            let field = format!("{}.{}", owner.name, names.join(" or "));
             return Err(CodecError::UnwrittenField { field });
         }
     }
@@ -203,6 +201,68 @@ mod tests {
     }
 
     #[test]
+    fn variant_does_not_excuse_the_field_of_another() {
+        #[derive(Serialize, Deserialize)]
+        enum Event {
+            Created {
+                #[serde(skip_serializing)]
+                token: Option<u8>,
+            },
+            Updated {
+                #[serde(skip_serializing_if = "Option::is_none")]
+                token: Option<u8>,
+            },
+            Cleared {},
+        }
+
+        for token in [None, Some(1)] {
+            let events = [Event::Updated { token }, Event::Created { token: Some(7) }];
+            assert_eq!(lost(&events).unwrap(), "Event.token");
+            assert_eq!(lost(&[Event::Cleared {}, Event::Updated { token }]), None);
+        }
+    }
+
+    #[test]
+    fn struct_is_recognised_by_its_type_or_else_by_its_name() {
+        #[derive(Default, Serialize, Deserialize)]
+        #[serde(rename(serialize = "renamed"))]
+        struct Renamed {
+            #[serde(skip_serializing)]
+            #[expect(dead_code, reason = "only serde uses it")]
+            hash: Option<u8>,
+        }
+
+        #[derive(Default, Serialize, Deserialize)]
+        #[serde(transparent)]
+        struct Wrapper(User);
+
+        mod old {
+            #[derive(serde::Deserialize)]
+            pub(super) struct Config {
+                pub(super) millis: Option<u8>,
+                pub(super) seconds: Option<u8>,
+            }
+        }
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(from = "old::Config")]
+        struct Config {
+            millis: u8,
+        }
+
+        impl From<old::Config> for Config {
+            fn from(old: old::Config) -> Self {
+                let millis = old.millis.or(old.seconds).unwrap_or(0);
+                Self { millis }
+            }
+        }
+
+        assert_eq!(lost(&Box::new(Renamed::default())).unwrap(), "Renamed.hash");
+        assert_eq!(lost(&Wrapper::default()).unwrap(), "User.hash");
+        assert_eq!(lost(&Some(Box::new(Config { millis: 1 }))), None);
+    }
+
+    #[test]
     fn other_representations_raise_no_alarm() {
         #[derive(Default, Serialize, Deserialize)]
         struct Inner {
@@ -267,10 +327,10 @@ mod tests {
             password: Some(7),
         };
         let mut bytes = BytesMut::new();
-        let encoder = super::super::super::ValueForm::Named.encoder();
+        let encoder = ValueForm::Named.encoder();
         encoder.encode(&update, usize::MAX, &mut bytes).unwrap();
         assert_ne!(bytes[0], Encoding::MessagePack.tag());
-        let checked = check_written::<Update>(&bytes, |_| false);
+        let checked = decode_written::<Update>(&bytes, usize::MAX, |_| false);
         assert!(matches!(checked, Err(CodecError::UnwrittenField { .. })));
     }
 }
