@@ -29,7 +29,8 @@ impl Node {
         Ok(Shards::new(node, Arc::clone(family)))
     }
 
-    /// Waits until this node is a member of its cluster and every shard has a leader.
+    /// Waits until this node is a member of its cluster and every shard has a leader. A new cluster
+    /// also waits for its initial members.
     ///
     /// # Errors
     ///

@@ -125,6 +125,21 @@ async fn removed_node_is_notified_and_cannot_rejoin() {
     assert_matches!(again.await, Err(ClusterError::Refused(it)) if it == expected);
 }
 
+#[tokio::test(start_paused = true)]
+async fn restarted_node_does_not_wait_for_a_listed_node_that_is_not_a_member_yet() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.configure(3, [1, 2, 3, 4]);
+    for is_being_added in [false, true] {
+        if is_being_added {
+            add_absent(&cluster, 1, 4, 5 * SECOND).await;
+        }
+        cluster.crash(3);
+        cluster.begin(3).await;
+        let formed = cluster.manager(3).wait_for_cluster_formation(LIMIT).await;
+        assert!(formed.unwrap().nodes.keys().eq(&[1, 2, 3]));
+    }
+}
+
 /// The node learns of its removal while its attempt to join still waits for node 3.
 #[tokio::test(start_paused = true)]
 async fn attempt_to_join_does_not_hide_a_removal() {

@@ -175,7 +175,7 @@ impl RaftManager {
         Ok(self.runtime()?.cluster.progress.report())
     }
 
-    /// Waits until every configured member has joined and every group is ready.
+    /// Waits until this node and the cluster's initial members have joined, and every group is ready.
     ///
     /// Any number of callers may wait, any number of times, and all see the same state. `timeout`
     /// is capped at one day.

@@ -180,12 +180,18 @@ impl Progress {
         }
     }
 
-    /// Returns the part of the [report](Self::report) for which a starting node waits. It leaves out the
-    /// unfinished additions and removals of other nodes, which may last for as long as those are down.
+    /// Returns the part of the [report](Self::report) for which a starting node waits. Of the other nodes,
+    /// those are only the initial members. An addition or a removal may wait for an operator.
     pub(crate) fn awaited(&self) -> FormationReport {
+        let state = self.meta.state();
+        let is_initial = |node: u64| {
+            let is_joining = state.standing(node) == Some(NodeStanding::Joining);
+            self.configured.contains(&node)
+                && (state.uid == 0 || (is_joining && !state.operations.adds(node)))
+        };
         let mut report = self.report();
-        report.nodes.retain(|node, state| {
-            *node == self.me || self.configured.contains(node) || *state == FormationState::Done
+        report.nodes.retain(|&node, formation| {
+            node == self.me || is_initial(node) || *formation == FormationState::Done
         });
         report
     }
