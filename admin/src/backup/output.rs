@@ -5,6 +5,7 @@ use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use quicraft_identity::internal::ignore_in_git;
 use quicraft_manager::internal::SyncingFile;
 use tempfile::{NamedTempFile, TempPath};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, Stdout};
@@ -79,11 +80,20 @@ impl Stream {
 /// Creates and locks the file `PATH.part`. The name is fixed, so that the next attempt or a script can
 /// remove what a killed command has left behind.
 fn create_part(path: &Path) -> io::Result<NamedTempFile> {
-    if path.try_exists()? {
+    if path.try_exists()? || path.is_symlink() {
         return Err(io::Error::other("it already exists; choose another name"));
     }
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
+    let part = PathBuf::from(part);
+    if part.is_symlink() {
+        return Err(io::Error::other(
+            "its temporary file is a symbolic link; remove that",
+        ));
+    }
+    ignore_in_git(&part);
+    #[cfg(unix)]
+    let is_leftover = part.try_exists()?;
     let mut options = OpenOptions::new();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -98,6 +108,11 @@ fn create_part(path: &Path) -> io::Result<NamedTempFile> {
         .map_err(|error| io::Error::other(format!("another process is writing it: {error}")))?;
     let partial = NamedTempFile::from_parts(file, TempPath::try_from_path(part)?);
     partial.as_file().set_len(0)?;
+    #[cfg(unix)]
+    if is_leftover {
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+        partial.as_file().set_permissions(private)?;
+    }
     Ok(partial)
 }
 
@@ -106,4 +121,39 @@ pub fn is_standard_stream(path: &Path) -> bool {
     ["-", "/dev/stdin", "/dev/stdout"]
         .iter()
         .any(|name| path.as_os_str() == *name)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn leftover_file_becomes_private_and_is_ignored_by_git() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        fs::create_dir(path(".git")).unwrap();
+        fs::write(path("night.part"), "old").unwrap();
+        fs::set_permissions(path("night.part"), Permissions::from_mode(0o666)).unwrap();
+
+        let part = create_part(&path("night")).unwrap();
+        let metadata = part.as_file().metadata().unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read(path(".gitignore")).unwrap(), b"/night.part\n");
+    }
+
+    #[test]
+    fn symbolic_links_are_neither_followed_nor_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        fs::write(path("other"), "kept").unwrap();
+        symlink(path("other"), path("night.part")).unwrap();
+        symlink(path("unmounted/day"), path("day")).unwrap();
+
+        create_part(&path("night")).unwrap_err();
+        create_part(&path("day")).unwrap_err();
+        assert_eq!(fs::read(path("other")).unwrap(), b"kept");
+    }
 }

@@ -11,6 +11,7 @@ use quicraft_admin::internal::diagnosis::DiagnosedOverview;
 use quicraft_admin::internal::is_standard_stream;
 use quicraft_admin::internal::overview::Overview;
 use quicraft_admin::one_line;
+use quicraft_identity::internal::ignore_in_git;
 use quicraft_manager::NodeStanding;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -216,6 +217,7 @@ fn write(path: &Path, archive: &[u8]) -> io::Result<()> {
     }
     let mut file = NamedTempFile::new_in(directory_of(path))?;
     file.write_all(archive)?;
+    ignore_in_git(path);
     file.persist_noclobber(path)?;
     Ok(())
 }

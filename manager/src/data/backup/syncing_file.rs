@@ -113,8 +113,14 @@ fn partial_for(path: &Path) -> io::Result<NamedTempFile> {
     };
     let mut prefix = name.to_owned();
     prefix.push(".");
+
+    // A crash leaves the file behind. In a pattern, each `?` stands for one random character.
+    let mut pattern = prefix.clone();
+    pattern.push("??????.partial");
+    ignore_in_git(&directory.join(pattern));
     tempfile::Builder::new()
         .prefix(&prefix)
+        .rand_bytes(6)
         .suffix(".partial")
         .tempfile_in(directory)
 }
