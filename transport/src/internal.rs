@@ -13,7 +13,7 @@ pub use crate::openraft_010::lean::watch::{LeanWatch, ValueReceiver, ValueRef, V
 #[cfg(feature = "openraft-010")]
 pub use crate::openraft_010::membership::StandardMembership;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
-pub use crate::raft_common::codec::{BincodeCodec, Codec, RaftCodec};
+pub use crate::raft_common::codec::{Codec, RaftCodec};
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub use crate::raft_common::host_value::{
     Captured, LargeValue, ValueEncoder, ValueForm, Verbatim, check_decoded, decode_entry_value,

@@ -52,9 +52,3 @@ pub use rotate::RotateOptions;
 pub use run::{Job, run};
 pub use soak::SoakOptions;
 pub use upgrade::UpgradeOptions;
-
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use {cluster as observed, cluster as readback, cluster as start};
-#[doc(hidden)]
-pub use {failover as drill, failover as options, load as phase};

@@ -7,10 +7,6 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde::Serialize;
 
-// An alias that keeps an older path working.
-#[doc(hidden)]
-pub use crate::failover::Report;
-
 /// The results of a job, in the forms shown to the user.
 pub trait Outcome {
     /// Returns a description of each problem found. The list is empty if all checks passed.

@@ -21,10 +21,6 @@ use crate::status::{Calls, Status, missing, not_one_link};
 use crate::wait::Look;
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::{rotate as options, rotate as report};
-
 /// The flags of `kv-cluster rotate`.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]

@@ -23,10 +23,6 @@ use crate::nodes::Nodes;
 use crate::report::{Rows, Summary, lasting_faults, millis};
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::{upgrade as options, upgrade as report};
-
 /// The flags of `kv-cluster upgrade`.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]

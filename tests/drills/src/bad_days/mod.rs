@@ -28,10 +28,6 @@ use crate::report::{Rows, Summary, lasting_faults, millis};
 use crate::status::links_total;
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::{bad_days as options, bad_days as report};
-
 /// The flags of `kv-cluster bad-days`.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]

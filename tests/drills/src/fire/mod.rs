@@ -34,10 +34,6 @@ use crate::status::{links_total, missing};
 use crate::wait::Look;
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::{fire as options, fire as report};
-
 /// The flags of `kv-cluster fire`.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]

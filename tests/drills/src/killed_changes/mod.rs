@@ -31,10 +31,6 @@ use crate::report::{Rows, Summary, lasting_faults, seconds_of};
 use crate::wait::{Look, until};
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::{killed_changes as options, killed_changes as report};
-
 /// Number of nodes that bootstrap the cluster. They are never removed, so one node can always be
 /// down.
 pub const FOUNDERS: u64 = 3;

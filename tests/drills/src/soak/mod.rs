@@ -40,10 +40,6 @@ use crate::nodes::Nodes;
 use crate::rotate::Step;
 use crate::workload::Workload;
 
-// Aliases that keep older paths working.
-#[doc(hidden)]
-pub use crate::soak as options;
-
 /// The flags of `kv-cluster soak`.
 #[derive(Debug, Clone, PartialEq, clap::Args)]
 #[non_exhaustive]
