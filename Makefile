@@ -212,7 +212,7 @@ coverage: ## Print the line coverage of each crate (needs the rustup component l
 
 released-api: ## Compile the examples of version FROM (default 0.1.6) against this code, and run some.
 	for version in $(FROM); do \
-		release=$$(tools/released/commit $$version) && tools/released/run $$release && \
+		release=$$(tools/released/commit $$version) && tools/released/run $$version && \
 			tools/released/readme compile $$release || exit 1; \
 	done
 

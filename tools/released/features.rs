@@ -76,7 +76,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("{name} = {}", shard.propose_once(&request, name.clone()).await?);
     }
 
-    let is_upgraded = std::fs::exists(format!("data-{id}/incarnation/protocol"))?;
+    let protocol = std::fs::read_to_string(format!("data-{id}/incarnation/protocol"))?;
+    let is_upgraded = protocol.trim() == "10";
     for compared in node.compare_replicas().await {
         let comparison = compared.result?;
         if !comparison.is_match() || is_upgraded && comparison.digests.len() < 3 {
