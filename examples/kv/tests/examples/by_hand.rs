@@ -4,7 +4,7 @@
 use std::process::{Command, Stdio};
 
 use quicraft_drills::client::Clients;
-use quicraft_drills::observed::Observed;
+use quicraft_drills::cluster::Observed;
 use quicraft_drills::pause::terminate;
 use quicraft_drills::ports::Ports;
 use quicraft_drills::status::{Status, missing, not_one_link};

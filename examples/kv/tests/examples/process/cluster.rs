@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use quicraft_drills::client::Clients;
+use quicraft_drills::cluster::Observed;
+use quicraft_drills::cluster::settle;
+use quicraft_drills::cluster::start;
 use quicraft_drills::layout::Layout;
 use quicraft_drills::nodes::Nodes;
-use quicraft_drills::observed::Observed;
-use quicraft_drills::readback::settle;
-use quicraft_drills::start::start;
 use quicraft_drills::status::not_one_link;
 use quicraft_drills::wait::Look;
 use quicraft_drills::workload::Workload;
