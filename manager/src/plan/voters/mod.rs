@@ -110,6 +110,13 @@ pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
     model.retained_voters(group).count() > group.count || will_grow(&model)
 }
 
+/// Returns whether `node` is a standby of `group`, and the group lacks voters without it.
+pub(super) fn is_needed_standby(inputs: Inputs<'_>, group: &GroupName, node: u64) -> bool {
+    let settings = inputs.state.spread_settings(group);
+    settings.is_some_and(|settings| settings.standby.contains(&node))
+        && model_of(inputs, group).is_some_and(|model| will_grow(&model))
+}
+
 /// Returns the voters that `group` keeps once its departing and surplus voters have left. Returns
 /// `None` if the planner will add a voter first, or does not decide the number of voters.
 pub(super) fn remaining_voters(inputs: Inputs<'_>, group: &GroupName) -> Option<BTreeSet<u64>> {

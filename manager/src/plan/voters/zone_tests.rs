@@ -309,6 +309,33 @@ fn votes_change_together_if_one_alone_would_make_a_zone_indispensable() {
 }
 
 #[test]
+fn standby_keeps_its_vote_if_another_voter_has_left_since_the_plan() {
+    let cluster = Cluster::new("abcab", &[&[1, 2, 3, 5]]);
+    cluster.spread(&[]);
+    let group = orders(0);
+    let state = cluster.0.state();
+    let standby = &state.spread_settings(&group).unwrap().standby;
+    let way = |voters: &[u64]| {
+        let change = VoteChange {
+            group: &group,
+            node: *standby.first().unwrap(),
+            voters: &voters.iter().copied().collect(),
+            learners: &[],
+            is_forced: false,
+        };
+        choose(&cluster.0.state(), &Table::default(), change)
+    };
+    assert_eq!(way(&[1, 2, 3, 5]), Way::Alone);
+
+    cluster.apply(MetaCommand::Place {
+        node: 3,
+        groups: GroupSelection::Some([group.clone()].into()),
+        role: None,
+    });
+    assert_eq!(way(&[1, 2, 5]), Way::Later);
+}
+
+#[test]
 fn fourth_vote_waits_even_if_a_zone_is_unknown_or_the_voters_seem_down() {
     let (cluster, group) = (Cluster::new("abc", &[&[1, 2, 3]]), orders(0));
     let change = VoteChange {
