@@ -1,5 +1,6 @@
 //! A leader that cannot receive the writes quickly enough is replaced, unless the other nodes are as slow.
 
+use futures_util::future::join_all;
 use quicraft_tests::switch::megabits;
 use tokio::task::JoinSet;
 
@@ -40,6 +41,24 @@ async fn offer(cluster: &ManagedCluster, seconds: u64) -> usize {
     outcomes.into_iter().filter(|&is_ok| is_ok).count()
 }
 
+/// Keeps 16 writes of 8 KiB in flight through all nodes. Returns the number of writes that succeed.
+async fn saturate(cluster: &ManagedCluster, duration: Duration) -> usize {
+    let end = after(duration);
+    let writer = async |number: u64| {
+        let replica = cluster.replica(1 + number % 3);
+        let mut written = 0;
+        while Instant::now() < end {
+            let options = RequestOptions::until(after(10 * SECOND));
+            match replica.submit("x".repeat(8 << 10), options).await {
+                Ok(_) => written += 1,
+                Err(_) => sleep(100 * MS).await,
+            }
+        }
+        written
+    };
+    join_all((0..16).map(writer)).await.into_iter().sum()
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_behind_a_slow_line_is_replaced_and_returns_only_after_minutes() {
     let cluster = led_by_first_node(true).await;
@@ -62,10 +81,21 @@ async fn leadership_settles_if_all_lines_are_equally_slow() {
     for node in 1..=3 {
         limit_line(&cluster, node);
     }
-    offer(&cluster, 40).await;
-    let terms = cluster.terms();
-    offer(&cluster, 90).await;
-    assert_eq!(cluster.terms(), terms);
+    let highest_term = || {
+        let terms = cluster.terms().into_iter();
+        terms
+            .map(|term| term.parse::<u64>().unwrap())
+            .max()
+            .unwrap()
+    };
+    let first = highest_term();
+    // The lines carry about 15 writes per second.
+    assert!(saturate(&cluster, 240 * SECOND).await > 240 * 12);
+    // The sudden queue may cause an election, and the two other nodes may then try once. Each time, the
+    // preferred zone gets the leaders back. An election may need a second term, whereas replacing every
+    // leader takes about 20.
+    let terms = highest_term() - first;
+    assert!(terms <= 8, "{terms} terms");
 }
 
 #[tokio::test(start_paused = true)]

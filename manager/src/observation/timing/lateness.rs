@@ -47,6 +47,8 @@ pub(super) enum Load {
     Light,
     /// There was enough data to fill a narrow path.
     Bulk,
+    /// The load was [`Self::Bulk`], and the peer [reports](super::line) if its own line is too narrow.
+    ReportedBulk,
     /// There was so much data, or the link was down, that a delay says nothing about the peer.
     Busy,
 }
@@ -162,7 +164,8 @@ impl Lateness {
 
         let is_lossy = traffic.is_lossy_since(self.traffic);
         self.traffic = traffic;
-        let is_excused = load == Load::Bulk && self.delays < BULK_DELAYS_MAX;
+        let is_excused =
+            load == Load::ReportedBulk || (load == Load::Bulk && !self.has_lasting_delay());
         if is_lossy || (is_delayed && !is_excused) {
             let weight = if round_trip > very_late {
                 2 * LATE_WEIGHT
@@ -190,6 +193,11 @@ impl Lateness {
         }
         self.responses += 1;
         self.shortest = self.shortest.min(round_trip);
+    }
+
+    /// Returns whether the responses have been delayed for longer than a burst of data explains.
+    pub(super) const fn has_lasting_delay(&self) -> bool {
+        self.delays >= BULK_DELAYS_MAX
     }
 
     pub(super) const fn is_slow(&self) -> bool {

@@ -1,10 +1,13 @@
 //! Decides whether this node's *line*, its own connection to the network, is too slow for the data
-//! that the node receives. This module does no I/O.
+//! that the node receives or sends. This module does no I/O.
 //!
 //! A late probe does not show that by itself. It may have queued behind the leader's appends, which
 //! any other leader would have to send too, and it is late for both ends of the link. The response to
 //! a probe therefore carries the peer's clock, which shows the direction of the delay. If the
 //! responses of all peers queue on their way to this node, the queue is in this node's line.
+//!
+//! A queue in the other direction counts only if it lasts. Whether another leader would do better is then
+//! unknown, so each node remembers that its line was full, and leaders stop moving once most lines were.
 
 use std::time::Duration;
 
@@ -46,6 +49,8 @@ pub(super) struct Exchange {
     pub(super) received: Instant,
     /// The longest delay of this node's own timer during the probe, which shows a lack of CPU time.
     pub(super) timer_delay: Duration,
+    /// Whether bulk data in either direction has delayed the probes for a long time.
+    pub(super) is_congested: bool,
     /// The total bytes of snapshots that this node has received from the peer.
     pub(super) snapshot_bytes: u64,
 }
@@ -91,6 +96,9 @@ impl Inbound {
         };
         let has_queued = exchange.has_queued_since(&reference);
         self.queued = (self.queued << 1) | u8::from(has_queued);
+        if exchange.is_congested {
+            self.queued = u8::MAX;
+        }
 
         // A snapshot fills even a line that is fast enough for the writes.
         if exchange.snapshot_bytes != self.snapshot_bytes {
@@ -193,6 +201,7 @@ mod tests {
                     peer_clock: 1_000 * INTERVAL,
                     received: now,
                     timer_delay: Duration::ZERO,
+                    is_congested: false,
                     snapshot_bytes: 0,
                 },
                 peer_interval: INTERVAL,
@@ -221,6 +230,13 @@ mod tests {
         assert!(Path::new(1).probe(1, 200, 8));
         assert!(!Path::new(1).probe(200, 1, 8));
         assert!(!Path::new(1).probe(200, 200, 8));
+    }
+
+    #[test]
+    fn lasting_congestion_is_a_queue_in_either_direction() {
+        let mut path = Path::new(1);
+        path.next.is_congested = true;
+        assert!(path.probe(200, 1, 1));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use quicraft_transport::{
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::detector::Detector;
-use super::lateness::{Lateness, Traffic};
+use super::lateness::{Lateness, Load, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::line::{Exchange, Inbound, Line, LineReport, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
@@ -219,8 +219,8 @@ impl Probes {
         if was_clear && line.state(now) == Line::Full {
             tracing::warn!(
                 target: "quicraft::timing", node = %self.transport.node_id(),
-                "the data from all peers queues on its way to this node, so nodes with faster \
-                 lines will lead for a while; check this machine's inbound bandwidth"
+                "data queues on all links of this node, so nodes with faster lines will lead for a \
+                 while; check this machine's bandwidth"
             );
         }
     }
@@ -320,7 +320,10 @@ impl Probes {
                 let round_trip = received - sent;
                 let status = peer.status();
                 let after = Traffic::of(&status);
-                let load = after.load_since(before, previous);
+                let load = match after.load_since(before, previous) {
+                    Load::Bulk if report.is_some() => Load::ReportedBulk,
+                    load => load,
+                };
                 self.update(&peer, &probe, |probed| {
                     probed
                         .lateness
@@ -328,15 +331,19 @@ impl Probes {
                     probed.line = report.map_or(Line::Clear, |report| report.line);
                     probed.responded(round_trip, changes)
                 })?;
+                let probe = probe.upgrade()?;
+                let is_congested =
+                    load == Load::ReportedBulk && probe.state().lateness.has_lasting_delay();
                 let exchange = report.map(|report| Exchange {
                     link: status.link_id,
                     sent,
                     peer_clock: Duration::from_micros(report.clock_micros),
                     received,
                     timer_delay,
+                    is_congested,
                     snapshot_bytes: snapshot_bytes(&status),
                 });
-                self.record_exchange(&*probe.upgrade()?, exchange);
+                self.record_exchange(&probe, exchange);
             }
             previous = before;
             timer_delay = ticks.tick().await.elapsed();
@@ -356,8 +363,11 @@ impl Probes {
         let probe = probe.upgrade()?;
         // `is_majority_punctual` locks every probe, so call it before locking this probe.
         let line = probe.state().line;
-        let has_slowest_line = line == Line::Full && are_most_clear(&self.lines());
-        let is_late = has_slowest_line || probe.state().lateness.is_slow();
+        let is_late = match line {
+            // A full line makes probes late too, but that is no reason to move if most lines are as slow.
+            Line::Full => are_most_clear(&self.lines()),
+            Line::Clear | Line::Recovering => probe.state().lateness.is_slow(),
+        };
         let slow = is_late && self.is_majority_punctual();
 
         let mut probed = probe.state();
