@@ -98,7 +98,8 @@ spec:
                       reason="the cluster is stopped; run: operate notes start"
                   elif [ ! -e "/members/$HOSTNAME" ]; then
                       reason="this pod has no node ID; run: operate notes replace $HOSTNAME"
-                  elif [ ! -e "/tls/$HOSTNAME/tls.key" ]; then
+                  # The Secret may have arrived between the copies of two files.
+                  elif ! (cd "/tls/$HOSTNAME" && [ -e ca.crt ] && [ -e tls.crt ] && [ -e tls.key ]); then
                       reason="the Secret $HOSTNAME from cert-manager has not arrived yet"
                   else
                       exit 0
