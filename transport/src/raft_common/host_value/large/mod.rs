@@ -1,7 +1,7 @@
 //! Encodes application values of any size, such as the state of a state machine.
 
+mod known;
 mod owner;
-mod skipped;
 mod unread;
 mod unwritten;
 

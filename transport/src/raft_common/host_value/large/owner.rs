@@ -1,7 +1,7 @@
 //! Decides whether a struct that was decoded and one that was serialized have the same definition.
 //!
-//! serde's name for a type does not settle that. All variants of an enum share it, a type may be
-//! written under another name, and a helper for `#[serde(from)]` may have the name of its target.
+//! serde's name for a type does not settle that. All variants of an enum share it, and a type may be
+//! written under another name.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::mem::discriminant;
@@ -67,10 +67,9 @@ impl Reader {
         };
         let own = paths(self.rust_type).next();
         let is_same_type = paths(writer.rust_type).any(|path| Some(path) == own);
-        // A wrapper such as `serialize_with` hides the type, so that only its name remains.
-        let is_namesake =
-            paths(writer.rust_type).any(|path| path.rsplit("::").next() == Some(self.name));
-        is_same_variant && (is_same_type || (self.name == writer.name && !is_namesake))
+        // `into`, `transparent` and `serialize_with` hide the type, so an equal name counts too. A wrong
+        // match refuses a value visibly, whereas a missed one would lose its field.
+        is_same_variant && (is_same_type || self.name == writer.name)
     }
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::super::encoding::Encoding;
 use super::super::probe::is_verbatim;
 use super::super::{ValueEncoder, ValueForm, decode_up_to};
-use super::skipped::skipped_in;
+use super::known::known_in;
 use super::unread::{Decoded, Unread};
 use crate::raft_common::codec::CodecError;
 
@@ -97,17 +97,19 @@ pub(super) fn check<T: Serialize>(
         return Ok(());
     }
 
-    let skipped = skipped_in(value).unwrap_or_default();
+    let wanted: Vec<_> = unread
+        .iter()
+        .flat_map(|field| field.names.clone())
+        .collect();
+    let known = known_in(value, &wanted).unwrap_or_default();
     for Unread { owner, names } in unread {
-        let mut writers = skipped
+        let mut writers = known
             .iter()
             .filter(|(writer, _)| owner.reads(writer))
             .peekable();
         // A struct that is never written is only a way to read another type, as with `from`.
         let is_written = writers.peek().is_some();
-        if is_written
-            && !writers.any(|(_, skipped)| names.iter().any(|name| skipped.contains(name)))
-        {
+        if is_written && !writers.any(|(_, known)| names.iter().any(|name| known.contains(name))) {
             let field = format!("{}.{}", owner.name, names.join(" or "));
             return Err(CodecError::UnwrittenField { field });
         }
@@ -259,7 +261,32 @@ mod tests {
 
         assert_eq!(lost(&Box::new(Renamed::default())).unwrap(), "Renamed.hash");
         assert_eq!(lost(&Wrapper::default()).unwrap(), "User.hash");
-        assert_eq!(lost(&Some(Box::new(Config { millis: 1 }))), None);
+        // With `into`, the helper could be the struct that was written.
+        let config = Config { millis: 1 };
+        assert_eq!(lost(&config).unwrap(), "Config.seconds");
+        assert_eq!(lost_with(&config, |name| name == "seconds"), None);
+    }
+
+    #[test]
+    fn field_that_another_value_writes_is_not_lost() {
+        use serde::ser::SerializeStruct as _;
+
+        #[derive(Deserialize)]
+        struct Manual {
+            note: Option<u8>,
+        }
+
+        impl Serialize for Manual {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let mut fields = serializer.serialize_struct("Manual", self.note.iter().len())?;
+                if let Some(note) = self.note {
+                    fields.serialize_field("note", &note)?;
+                }
+                fields.end()
+            }
+        }
+
+        assert_eq!(lost(&[None, Some(1)].map(|note| Manual { note })), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Lists the structs in a value, and the fields that `skip_serializing_if` has left out of them.
+//! Lists the structs in a value, and the fields that they have written or left out because of their value.
 
 use std::any::type_name;
 use std::collections::{HashMap, HashSet};
@@ -8,23 +8,26 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::owner::{Name, Writer};
 
-/// The skipped fields of each struct or struct variant that has been serialized.
-pub(super) type Skipped = HashMap<Writer, HashSet<Name>>;
+/// The known fields of each struct or struct variant that has been serialized.
+pub(super) type Known = HashMap<Writer, HashSet<Name>>;
 
-/// Returns `None` if `value` cannot be serialized.
-pub(super) fn skipped_in<T: Serialize>(value: &T) -> Option<Skipped> {
-    let mut skipped = Skipped::new();
+/// Lists the fields among `wanted` that some struct in `value` has written or skipped. Returns `None` if
+/// `value` cannot be serialized.
+pub(super) fn known_in<T: Serialize>(value: &T, wanted: &[Name]) -> Option<Known> {
+    let mut known = Known::new();
     let mut walker = Walker {
-        skipped: &mut skipped,
+        known: &mut known,
+        wanted,
         owner: Writer::default(),
     };
     walker.visit(value).ok()?;
-    Some(skipped)
+    Some(known)
 }
 
 /// A serializer that visits every nested value, and writes nothing.
 struct Walker<'a> {
-    skipped: &'a mut Skipped,
+    known: &'a mut Known,
+    wanted: &'a [Name],
     /// The struct or enum whose fields are being visited.
     owner: Writer,
 }
@@ -32,12 +35,19 @@ struct Walker<'a> {
 impl Walker<'_> {
     fn visit<T: Serialize + ?Sized>(&mut self, value: &T) -> fmt::Result {
         value.serialize(Walker {
-            skipped: self.skipped,
+            known: self.known,
+            wanted: self.wanted,
             owner: Writer {
                 rust_type: type_name::<T>(),
                 ..Writer::default()
             },
         })
+    }
+
+    fn record(&mut self, field: Name) {
+        if self.wanted.contains(&field) {
+            self.known.entry(self.owner).or_default().insert(field);
+        }
     }
 
     fn enter(self, name: Name, variant: Option<Name>) -> Self {
@@ -46,7 +56,7 @@ impl Walker<'_> {
             variant,
             ..self.owner
         };
-        self.skipped.entry(owner).or_default();
+        self.known.entry(owner).or_default();
         Self { owner, ..self }
     }
 }
@@ -149,12 +159,13 @@ macro_rules! named_parts {
             type Ok = ();
             type Error = fmt::Error;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, _: Name, part: &T) -> fmt::Result {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: Name, part: &T) -> fmt::Result {
+                self.record(name);
                 self.visit(part)
             }
 
             fn skip_field(&mut self, name: Name) -> fmt::Result {
-                self.skipped.entry(self.owner).or_default().insert(name);
+                self.record(name);
                 Ok(())
             }
 
