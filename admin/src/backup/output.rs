@@ -1,7 +1,7 @@
 //! Writes a backup to standard output, or to a file that has its final name only once it is complete
 //! and synced.
 
-use std::fs::OpenOptions;
+use std::fs::{self, File};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
@@ -92,28 +92,37 @@ fn create_part(path: &Path) -> io::Result<NamedTempFile> {
         ));
     }
     ignore_in_git(&part);
-    #[cfg(unix)]
-    let is_leftover = part.try_exists()?;
-    let mut options = OpenOptions::new();
+    // If the file exists and is not locked, a killed command left it behind. Replace it, because others
+    // may be able to read it.
+    match File::options().write(true).open(&part) {
+        Ok(leftover) => {
+            lock(&leftover)?;
+            fs::remove_file(&part)?;
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+
+    let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&part)?;
-    // If the temporary file already exists and is not locked, a killed command left it behind, so
-    // it can be overwritten.
-    fs4::FileExt::try_lock(&file)
-        .map_err(|error| io::Error::other(format!("another process is writing it: {error}")))?;
-    let partial = NamedTempFile::from_parts(file, TempPath::try_from_path(part)?);
-    partial.as_file().set_len(0)?;
+    let file = options.write(true).create_new(true).open(&part)?;
+    lock(&file)?;
+    Ok(NamedTempFile::from_parts(
+        file,
+        TempPath::try_from_path(part)?,
+    ))
+}
+
+/// Locks `file`, unless another command is using it or has just replaced it.
+fn lock(file: &File) -> io::Result<()> {
+    const IN_USE: &str = "another process is writing it";
+    fs4::FileExt::try_lock(file).map_err(|error| io::Error::other(format!("{IN_USE}: {error}")))?;
     #[cfg(unix)]
-    if is_leftover {
-        let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-        partial.as_file().set_permissions(private)?;
+    if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
+        return Err(io::Error::other(IN_USE));
     }
-    Ok(partial)
+    Ok(())
 }
 
 /// Returns whether `path` stands for standard input or standard output.
@@ -125,13 +134,13 @@ pub fn is_standard_stream(path: &Path) -> bool {
 
 #[cfg(all(test, unix))]
 mod tests {
-    use std::fs::{self, Permissions};
+    use std::fs::Permissions;
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     use super::*;
 
     #[test]
-    fn leftover_file_becomes_private_and_is_ignored_by_git() {
+    fn leftover_file_is_replaced_by_a_private_one_that_git_ignores() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name| directory.path().join(name);
         fs::create_dir(path(".git")).unwrap();
