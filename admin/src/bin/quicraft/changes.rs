@@ -249,7 +249,8 @@ pub(crate) async fn switch_release(session: &Session, action: Upgrade) -> Result
     if action == Upgrade::Activate {
         let own = session.overview().await?.release.own;
         session.confirm(&format!(
-            "This switches the cluster to release {own}. Older releases cannot start afterwards."
+            "This switches the cluster to release {own} and protocol version {PROTOCOL_VERSION}, and \
+             ends any hold. Older releases, including those of Quicraft, cannot start afterwards."
         ))?;
     }
     let body = match action {
@@ -264,8 +265,10 @@ pub(crate) async fn switch_release(session: &Session, action: Upgrade) -> Result
             let protocol = session.overview().await?.active_protocol;
             let advice = if protocol < Some(PROTOCOL_VERSION) {
                 format!(
-                    " The cluster has not switched to protocol version {PROTOCOL_VERSION}. Repeat \
-                     this command once all nodes are up, and use this version of Quicraft."
+                    " The cluster has not switched to protocol version {PROTOCOL_VERSION}. It is no \
+                     longer held, so it may switch by itself once all nodes are up and use this version \
+                     of Quicraft. Run `quicraft upgrade hold` to prevent that, or else repeat this \
+                     command then."
                 )
             } else {
                 String::new()
