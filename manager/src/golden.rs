@@ -1017,6 +1017,20 @@ fn operations_have_golden_bytes() {
     );
 }
 
+/// Protocol rule M26: the read replicas in the cluster state have a fixed encoding.
+#[test]
+fn read_replicas_have_golden_bytes() {
+    let state = MetaState {
+        read_replicas: [4].into(),
+        ..MetaState::default()
+    };
+    let marker = "fdf9ffffffffffffff".repeat(2);
+    has_bytes(
+        &(state, 9_u8),
+        &format!("00 00 00 00 02 {marker} 01 01 04 09"),
+    );
+}
+
 fn policy() -> ZonePolicy {
     ZonePolicy::leaders_in(["z".parse().unwrap()])
 }
@@ -1201,6 +1215,7 @@ fn plain_state() -> MetaState {
         replication: None,
         protocol: None,
         operations: Operations::default(),
+        read_replicas: BTreeSet::new(),
     }
 }
 

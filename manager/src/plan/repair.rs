@@ -61,6 +61,8 @@ pub(crate) struct Candidate {
     pub(crate) is_disputed: bool,
     /// Whether the copy's node has a role in the group's record.
     pub(crate) is_recorded: bool,
+    /// Whether the copy is on a read replica, which would have to lead the group for a while.
+    pub(crate) is_on_read_replica: bool,
 }
 
 /// The order of the candidates. The fields are compared from the first to the last, and the highest
@@ -71,6 +73,7 @@ struct Preference {
     rank: usize,
     is_replica: bool,
     is_undisputed: bool,
+    may_vote: bool,
     is_recorded: bool,
 }
 
@@ -83,6 +86,7 @@ pub(crate) fn choose_source(candidates: &[Candidate]) -> Option<GroupCopy> {
         rank: candidate.rank,
         is_replica: candidate.copy.node.is_some(),
         is_undisputed: !candidate.is_disputed,
+        may_vote: !candidate.is_on_read_replica,
         is_recorded: candidate.is_recorded,
     })?;
     Some(best.copy)
@@ -213,6 +217,7 @@ mod tests {
             is_outvoted,
             is_disputed: node == Some(3),
             is_recorded: node == Some(1),
+            is_on_read_replica: node == Some(4),
         };
         let (good, bad) = (
             |node, rank| copy(Some(node), rank, false),
@@ -224,6 +229,8 @@ mod tests {
             (vec![good(1, 0), good(2, 0)], Some(1)),
             (vec![good(2, 0), good(3, 0)], Some(2)),
             (vec![good(2, 0), good(3, 1)], Some(3)),
+            (vec![good(2, 0), good(4, 0)], Some(2)),
+            (vec![good(2, 0), good(4, 1)], Some(4)),
             (vec![good(2, 0), backup(0)], Some(2)),
             (vec![good(1, 0), backup(1)], None),
             (vec![bad(1, 1), backup(0)], None),

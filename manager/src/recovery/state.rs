@@ -54,7 +54,7 @@ pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState,
     let others: Vec<_> = members
         .iter()
         .copied()
-        .filter(|&member| member != spec.me)
+        .filter(|&member| member != spec.me && !old.is_read_replica(member))
         .collect();
     let mut turns = others.iter().copied().cycle();
     for (name, group) in &mut state.groups {
@@ -118,9 +118,11 @@ pub(super) fn recovered(
 }
 
 /// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not
-/// in the cluster.
+/// in the cluster. Every read replica stays one, except for `me`, without which no group could start.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {
     state.is_restored = true;
+    state.read_replicas.remove(&me);
+    state.update_read_replicas();
     if let Some(replication) = &mut state.replication {
         replication.vacating.clear();
         replication.is_paused = false;
@@ -144,6 +146,8 @@ fn led_by(me: u64, mut state: MetaState) -> MetaState {
     for group in state.groups.values_mut() {
         group.voters = &group.voters & &admitted;
         group.learners = &group.learners & &admitted;
+        group.voters = &group.voters - &state.read_replicas;
+        group.learners.extend(&state.read_replicas);
         group.voters.insert(me);
         group.learners.remove(&me);
         group.founder = me;
@@ -217,6 +221,48 @@ mod tests {
         assert_eq!(state.nodes[&5].record, node(5, 1));
         assert_eq!(voters(&state), [vec![4, 5], vec![5], vec![4, 5]]);
         assert_eq!(recovered(&state, &spec, &survivors).unwrap(), state);
+    }
+
+    /// Returns a cluster in which the nodes 4 and 5 are read replicas.
+    fn old_with_read_replicas() -> MetaState {
+        let mut old = old();
+        old.read_replicas = [4, 5].into();
+        for group in old.groups.values_mut() {
+            group.voters = [1, 2, 3].into();
+            group.learners = [4, 5].into();
+        }
+        old
+    }
+
+    fn assert_members(state: &MetaState, voters: &[u64], read_replicas: &[u64]) {
+        assert!(state.read_replicas.iter().eq(read_replicas));
+        for group in state.groups.values() {
+            assert!(group.voters.iter().eq(voters), "{group:?}");
+            assert!(group.learners.iter().eq(read_replicas), "{group:?}");
+        }
+    }
+
+    #[test]
+    fn a_restore_keeps_the_read_replicas_whose_ids_are_listed() {
+        let spec = ClusterSpec::new(1, [1, 4, 8, 9].map(|id| node(id, 1)));
+        let mut old = old_with_read_replicas();
+        assert_members(&restored(&old, &spec).unwrap(), &[1, 8, 9], &[4]);
+
+        let factors = &mut old.replication.get_or_insert_default().factors;
+        factors.insert("orders".to_owned(), 3);
+        assert_members(&restored(&old, &spec).unwrap(), &[1, 8, 9], &[4]);
+    }
+
+    #[test]
+    fn a_recovery_makes_a_read_replica_vote_only_if_it_runs_there() {
+        let old = old_with_read_replicas();
+        let survivors = BTreeSet::from([3, 4, 5]);
+        let recovered_on = |me| {
+            let spec = ClusterSpec::new(me, [node(me, 0)]);
+            recovered(&old, &spec, &survivors).unwrap()
+        };
+        assert_members(&recovered_on(3), &[3], &[4, 5]);
+        assert_members(&recovered_on(4), &[3, 4], &[5]);
     }
 
     #[test]

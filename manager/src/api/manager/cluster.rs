@@ -222,7 +222,8 @@ impl RaftManager {
     ///
     /// If the node is already in the cluster, it is added to those of `groups` that it is not in
     /// yet, and keeps its role in the others. Use [`RaftManager::promote`] to make a learner a
-    /// voter. If the node has not finished joining, the call also corrects its addresses.
+    /// voter. If the node has not finished joining, the call also corrects its addresses. The call is
+    /// refused for a [read replica](RaftManager::add_read_replica).
     ///
     /// In a cluster with [zones](crate::zones), the node stays a learner of any group that would not
     /// survive the loss of a zone with one more voter. The manager then decides which nodes vote.
@@ -252,9 +253,14 @@ impl RaftManager {
     /// Adds a node to the cluster as a learner of `groups`. A learner receives a group's log but
     /// does not vote.
     ///
+    /// With [`GroupSelection::All`], the node is a [read replica](RaftManager::add_read_replica), or
+    /// becomes one when the cluster switches to protocol version 10. A learner of only some groups
+    /// is an ordinary member, which votes in later families that have no replication factor.
+    ///
     /// # Errors
     ///
-    /// See [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`]. Once protocol version 10 is active, [`GroupSelection::All`] is
+    /// refused for a node that is in the cluster as a voter.
     ///
     /// # Cancel safety
     ///
@@ -268,6 +274,36 @@ impl RaftManager {
         self.join(record, groups, GroupRole::Learner, options).await
     }
 
+    /// Adds a node to the cluster as a read replica, which is a learner of every group.
+    ///
+    /// The cluster records that as a [property of the node](MetaState::read_replicas). It covers
+    /// `meta`, the groups with a [replication factor](crate::replication), and all groups that are
+    /// created later. A read replica does not count towards a factor or a majority, and is never
+    /// chosen as a voter or a leader. Its [replacement](RaftManager::replace_node) is a read replica
+    /// too. Only [`RaftManager::promote`] makes it an ordinary member.
+    ///
+    /// If a read replica has the best remaining copy of a group, a [repair](RaftManager::repair) lets
+    /// it lead that group until the voters have a copy again.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::Refused`] if the [active protocol version](Self::active_protocol) is
+    /// below 10, or if the node is in the cluster as a voter. To convert such a node, first
+    /// [`place`](RaftManager::place) it as a learner in all groups. Otherwise see
+    /// [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn add_read_replica(
+        &self,
+        record: NodeRecord,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        record.validate()?;
+        self.membership()?.add_read_replica(record, options).await
+    }
+
     async fn join(
         &self,
         record: NodeRecord,
@@ -279,7 +315,8 @@ impl RaftManager {
         self.membership()?.add(record, groups, role, options).await
     }
 
-    /// Makes a node a voter of `groups`.
+    /// Makes a node a voter of `groups`. A [read replica](RaftManager::add_read_replica) becomes an
+    /// ordinary member, even if `groups` has only one group.
     ///
     /// # Errors
     ///

@@ -114,13 +114,20 @@ async fn place_and_record(
     names: &[GroupName],
     deadline: Instant,
 ) -> Result<(), ClusterError> {
-    let nodes: Vec<_> = state.admitted().map(|entry| entry.record.node).collect();
+    // Do not wait for a read replica, whose condition has no effect on the choice.
+    let nodes: Vec<_> = state
+        .admitted()
+        .map(|entry| entry.record.node)
+        .filter(|&node| !state.is_read_replica(node))
+        .collect();
     let table = cluster.monitor.refresh(nodes, halfway_to(deadline)).await;
     let groups = place(Inputs::new(state, &table), names)
         .map_err(|nodes| ClusterError::NoMajority { nodes })?;
 
     let create = OperationCommand::Create(groups.clone());
-    if record_if_fits(cluster, create, deadline).await? {
+    // Before the cluster records read replicas, `Create` has no effect unless they vote.
+    let has_effect = state.records_read_replicas() || state.learners_of_new_groups().is_empty();
+    if has_effect && record_if_fits(cluster, create, deadline).await? {
         return Ok(());
     }
     let mut commands: Vec<_> = groups.into_iter().map(MetaCommand::CreateGroup).collect();

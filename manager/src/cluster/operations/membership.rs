@@ -18,7 +18,8 @@ use crate::cluster::replicas::Replicas;
 use crate::data::change::ChangeStep;
 use crate::data::error::ClusterError;
 use crate::data::meta::{
-    GroupRole, GroupSelection, MetaCommand, MetaState, NodeRecord, NodeStanding,
+    GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaState, NodeRecord, NodeStanding,
+    READ_REPLICAS_SINCE,
 };
 use crate::data::operations::{Intent, Operation, Stage};
 
@@ -110,6 +111,28 @@ impl Membership {
             let id = change.begin(&intent).await?;
             supervise(&self.cluster, id, change.add_to_groups()).await?;
             Ok(change.into_report())
+        })
+    }
+
+    /// Adds a node as a learner of all groups, if the cluster will record it as a read replica.
+    pub(crate) fn add_read_replica<'a>(
+        &'a self,
+        record: NodeRecord,
+        options: &'a ChangeOptions,
+    ) -> BoxFuture<'a, Result<ChangeReport, ClusterError>> {
+        Box::pin(async move {
+            let state = self.cluster.current_state(options.deadline).await?;
+            if !state.records_read_replicas() {
+                return Err(ClusterError::Refused(MetaRefusal::Invalid(format!(
+                    "node {} cannot be added as a read replica before protocol \
+                     {READ_REPLICAS_SINCE} is active; upgrade all nodes, and run `quicraft upgrade \
+                     activate` or call `activate_release`",
+                    record.node
+                ))));
+            }
+            drop(state);
+            self.add(record, GroupSelection::All, GroupRole::Learner, options)
+                .await
         })
     }
 

@@ -38,7 +38,8 @@ pub struct NewGroup {
     pub id: Option<u64>,
     /// The group's voters. There must be at least one.
     pub voters: BTreeSet<u64>,
-    /// The group's learners, which receive the log but do not vote.
+    /// The group's learners, which receive the log but do not vote. The cluster adds its
+    /// [read replicas](crate::RaftManager::add_read_replica).
     pub learners: BTreeSet<u64>,
     /// The voter that bootstraps the group and becomes its first leader.
     pub founder: u64,

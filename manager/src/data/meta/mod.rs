@@ -4,6 +4,7 @@
 mod command;
 mod node_record;
 pub(crate) mod operations;
+mod read_replicas;
 mod release;
 pub(crate) mod replication;
 mod state;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 
 pub use command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, MetaReply, NewGroup};
 pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, NodeStanding};
+pub(crate) use read_replicas::READ_REPLICAS_SINCE;
 pub use release::{ReleaseCommand, ReleaseState};
 pub(crate) use state::META_VOTERS_MAX;
 pub(crate) use state::NUMBERS_END;

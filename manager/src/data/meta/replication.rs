@@ -192,10 +192,13 @@ impl MetaState {
             .is_some_and(|factor| remaining < factor)
     }
 
-    /// Returns whether `node` may be made a voter automatically. It may not if it is a learner in
-    /// some group other than `meta`, and a voter or standby in none, because such a node was added
-    /// without a vote on purpose.
+    /// Returns whether `node` may be made a voter automatically. A read replica may not. Nor may
+    /// a node that is a learner in some group other than `meta`, and a voter or standby in none,
+    /// because such a node was added without a vote on purpose.
     pub(crate) fn is_recruitable(&self, node: u64) -> bool {
+        if self.is_read_replica(node) {
+            return false;
+        }
         let mut is_learner = false;
         for (name, role) in self.groups_of(node) {
             let is_standby = self
@@ -287,7 +290,7 @@ impl MetaState {
         let is_rebuilding = self.operations.rebuild_in(name).is_some();
         let can_receive = match *step {
             MoveStep::Begin { to: Some(node), .. } => {
-                self.is_full_member(node) && !self.is_vacating(node)
+                self.is_full_member(node) && !self.is_vacating(node) && !self.is_read_replica(node)
             }
             _ => true,
         };

@@ -131,6 +131,9 @@ pub struct MetaState {
     /// The operations that are in progress or have ended recently. There are none before the
     /// cluster has switched its protocol version.
     pub operations: Operations,
+    /// The IDs of the [read replicas](crate::RaftManager::add_read_replica), which vote in no group.
+    /// There are none before the cluster has switched to protocol version 10.
+    pub read_replicas: BTreeSet<u64>,
 }
 
 impl MetaState {
@@ -188,6 +191,7 @@ impl MetaState {
         let applied = self.apply_change(command);
         self.update_zones();
         self.update_replication();
+        self.update_read_replicas();
         self.update_operations(command);
         applied
     }
@@ -213,7 +217,7 @@ impl MetaState {
                 Ok(())
             }
             MetaCommand::Protocol(version) => {
-                self.protocol = self.protocol.max(Some(*version));
+                self.switch_protocol(*version);
                 Ok(())
             }
             // A new cluster also records its replication factors before bootstrap.
@@ -334,7 +338,8 @@ impl MetaState {
         role: GroupRole,
     ) -> Result<(), MetaRefusal> {
         let node = record.node;
-        if !self.nodes.contains_key(&node) {
+        let is_new = !self.nodes.contains_key(&node);
+        if is_new {
             self.enter(record, NodeStanding::Joining)?;
         }
         let known = &self.joining_or_member_mut(node)?.record.addresses;
@@ -343,6 +348,12 @@ impl MetaState {
                 node,
                 known: known.join(", "),
             });
+        }
+
+        if role == GroupRole::Voter {
+            self.check_may_vote(node)?;
+        } else if *groups == GroupSelection::All && self.records_read_replicas() {
+            self.record_read_replica(node, is_new)?;
         }
 
         // Adding a node again cancels its removal, if the node is still being vacated.
@@ -455,6 +466,8 @@ impl MetaState {
         }
         if role != Some(GroupRole::Voter) {
             self.check_not_needed(node, &names)?;
+        } else if !names.is_empty() {
+            self.read_replicas.remove(&node);
         }
         for name in names {
             self.set_role(&name, node, role)?;
@@ -467,7 +480,7 @@ impl MetaState {
         if let Some(known) = self.groups.get(&group) {
             let is_same = new.id.is_none_or(|id| id == known.id)
                 && new.voters == known.voters
-                && new.learners == known.learners;
+                && &new.learners - &self.read_replicas == &known.learners - &self.read_replicas;
             if !is_same {
                 return Err(MetaRefusal::GroupExists { group });
             }
@@ -488,6 +501,14 @@ impl MetaState {
         for &node in new.voters.iter().chain(&new.learners) {
             self.joining_or_member_mut(node)?;
         }
+        for &node in &new.voters {
+            self.check_may_vote(node)?;
+        }
+        let mut learners = &new.learners - &new.voters;
+        // A read replica may have been added since the proposer chose the members.
+        if self.records_read_replicas() {
+            learners.extend(self.learners_of_new_groups());
+        }
 
         let id = new.id.unwrap_or_else(|| self.next_group_id());
         let is_taken = self.groups.values().any(|group| group.id == id);
@@ -497,7 +518,7 @@ impl MetaState {
         let record = GroupRecord {
             id,
             voters: new.voters.clone(),
-            learners: new.learners.difference(&new.voters).copied().collect(),
+            learners,
             founder: new.founder,
             founded: false,
         };

@@ -5,7 +5,7 @@
 //! optional fields is therefore written exactly as versions 0.1.0 and 0.1.1 wrote it. Each
 //! optional field that is present announces itself by appending a marker to `retired`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::de::value::MapAccessDeserializer;
@@ -27,6 +27,7 @@ const IS_RESTORED: [u64; 2] = [u64::MAX - 2; 2];
 const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
 const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];
 const HAS_OPERATIONS: [u64; 2] = [u64::MAX - 5; 2];
+const HAS_READ_REPLICAS: [u64; 2] = [u64::MAX - 6; 2];
 
 /// The markers that are present at the end of `retired`.
 struct Markers {
@@ -36,12 +37,14 @@ struct Markers {
     has_replication: bool,
     has_protocol: bool,
     has_operations: bool,
+    has_read_replicas: bool,
 }
 
 impl Markers {
     /// Splits `retired` into the group IDs and the markers that follow them.
     fn split(mut retired: &[u64]) -> (&[u64], Self) {
         // The markers are removed from the end, so the last one comes first.
+        let has_read_replicas = strip_marker(&mut retired, HAS_READ_REPLICAS);
         let has_operations = strip_marker(&mut retired, HAS_OPERATIONS);
         let has_protocol = strip_marker(&mut retired, HAS_PROTOCOL);
         let has_replication = strip_marker(&mut retired, HAS_REPLICATION);
@@ -56,6 +59,7 @@ impl Markers {
             has_replication,
             has_protocol,
             has_operations,
+            has_read_replicas,
         };
         (retired, markers)
     }
@@ -69,6 +73,7 @@ impl Markers {
             (HAS_REPLICATION, self.has_replication),
             (HAS_PROTOCOL, self.has_protocol),
             (HAS_OPERATIONS, self.has_operations),
+            (HAS_READ_REPLICAS, self.has_read_replicas),
         ] {
             if is_present {
                 retired.extend(marker);
@@ -108,6 +113,8 @@ struct Written<'a> {
     protocol: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     operations: Option<&'a Operations>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_replicas: Option<&'a BTreeSet<u64>>,
 }
 
 #[derive(Deserialize)]
@@ -122,6 +129,7 @@ struct Read {
     replication: Option<Replication>,
     protocol: Option<u16>,
     operations: Option<Operations>,
+    read_replicas: Option<BTreeSet<u64>>,
 }
 
 impl Serialize for MetaState {
@@ -133,6 +141,7 @@ impl Serialize for MetaState {
             has_replication: self.replication.is_some(),
             has_protocol: self.protocol.is_some(),
             has_operations: self.operations.last_id > 0,
+            has_read_replicas: !self.read_replicas.is_empty(),
         };
         let mut retired: Vec<u64> = self.retired.iter().copied().collect();
         markers.append_to(&mut retired);
@@ -148,6 +157,7 @@ impl Serialize for MetaState {
             replication: self.replication.as_ref(),
             protocol: self.protocol,
             operations: markers.has_operations.then_some(&self.operations),
+            read_replicas: markers.has_read_replicas.then_some(&self.read_replicas),
         };
         written.serialize(serializer)
     }
@@ -166,6 +176,7 @@ impl<'de> Deserialize<'de> for MetaState {
             "replication",
             "protocol",
             "operations",
+            "read_replicas",
         ];
         let read = deserializer.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
         let (retired, markers) = Markers::split(&read.retired);
@@ -182,6 +193,7 @@ impl<'de> Deserialize<'de> for MetaState {
             replication: read.replication,
             protocol: read.protocol,
             operations: read.operations.unwrap_or_default(),
+            read_replicas: read.read_replicas.unwrap_or_default(),
         })
     }
 }
@@ -211,6 +223,7 @@ impl<'de> Visitor<'de> for ReadVisitor {
             replication: None,
             protocol: None,
             operations: None,
+            read_replicas: None,
         };
 
         let (_, markers) = Markers::split(&read.retired);
@@ -228,6 +241,9 @@ impl<'de> Visitor<'de> for ReadVisitor {
         }
         if markers.has_operations {
             read.operations = next(&mut fields, "operations")?;
+        }
+        if markers.has_read_replicas {
+            read.read_replicas = next(&mut fields, "read_replicas")?;
         }
         Ok(read)
     }

@@ -293,6 +293,7 @@ impl MetaState {
                 if let Some(settings) = zones.groups.get_mut(group)
                     && is_current
                     && self.is_full_member(*node)
+                    && !self.is_read_replica(*node)
                     && !zones.vacating.contains(node)
                 {
                     self.assign(group, settings, *node, *role);

@@ -171,13 +171,14 @@ pub(crate) fn is_eligible(state: &MetaState, node: u64) -> bool {
 
 /// Returns a member that has no zone although another member has one. While there is such a member,
 /// groups with a factor get no changes other than repairs, because any other move might have to be
-/// undone.
+/// undone. Read replicas do not count.
 pub(crate) fn awaits_zone(state: &MetaState) -> Option<u64> {
     let mut members = state
         .nodes
         .keys()
         .copied()
-        .filter(|&node| state.is_full_member(node) && !state.is_vacating(node));
+        .filter(|&node| state.is_full_member(node) && !state.is_vacating(node))
+        .filter(|&node| !state.is_read_replica(node));
     let has_zones = members.clone().any(|node| state.zone(node).is_some());
     if !has_zones {
         return None;
@@ -222,7 +223,7 @@ pub(crate) fn paused(state: &MetaState) -> impl Iterator<Item = Paused> {
             .any(|group| group.voters.contains(&node))
     };
     state.nodes.iter().filter_map(move |(&node, entry)| {
-        if state.is_vacating(node) {
+        if state.is_vacating(node) || state.is_read_replica(node) {
             None
         } else if entry.standing == NodeStanding::Joining {
             Some(Paused::Joining(node))

@@ -1,4 +1,4 @@
-//! Chooses the first voters of new groups.
+//! Chooses the first members of new groups.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::{GroupName, NewGroup};
 
 /// Describes a group for each of `names`. A group with a factor goes to that many nodes, which are
 /// fit, in different zones and lightly loaded, in that order of priority. Any other group goes to
-/// all members.
+/// all members. The read replicas are learners of every group, whether they are up or not.
 ///
 /// Returns the nodes that are unavailable if a group would have no majority because of them.
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
@@ -36,6 +36,8 @@ struct Cost {
 struct Placer<'a> {
     state: &'a MetaState,
     model: Model<'a>,
+    /// The IDs of the learners of every new group.
+    learners: BTreeSet<u64>,
     /// The number of new groups in which each node votes.
     held: Vec<usize>,
     /// The number of new groups that each node bootstraps.
@@ -47,6 +49,7 @@ impl<'a> Placer<'a> {
         let model = Model::new(inputs, |_| true);
         Self {
             state: inputs.state,
+            learners: inputs.state.learners_of_new_groups(),
             held: vec![0; model.nodes.len()],
             led: vec![0; model.nodes.len()],
             model,
@@ -71,7 +74,8 @@ impl<'a> Placer<'a> {
 
         match founder {
             Some(founder) if can_commit => {
-                let group = NewGroup::new(name.clone(), ids).bootstrapped_by(self.id(founder));
+                let mut group = NewGroup::new(name.clone(), ids).bootstrapped_by(self.id(founder));
+                group.learners.clone_from(&self.learners);
                 self.led[founder] += 1;
                 Ok(group)
             }
@@ -84,6 +88,7 @@ impl<'a> Placer<'a> {
         let factor = self.state.replication_factor(name);
         let mut candidates: BTreeSet<usize> = (0..nodes.len())
             .filter(|&node| self.state.joins_new_groups(nodes[node].id))
+            .filter(|&node| !self.learners.contains(&nodes[node].id))
             .filter(|&node| factor.is_none() || nodes[node].is_eligible)
             .collect();
 

@@ -136,7 +136,7 @@ impl Survey<'_> {
                 }
                 Verdict::Lost(failed) => {
                     let backup = backups.get(&record.id).copied();
-                    let candidates = replicas.candidates(record, &table, backup);
+                    let candidates = replicas.candidates(self.state, record, &table, backup);
                     let mut lost = replicas.describe(name, &candidates);
                     let loss = Loss {
                         failed: &failed,
@@ -550,6 +550,7 @@ impl<'a> Replicas<'a> {
     /// Returns the replicas that have a log, followed by the backup.
     fn candidates(
         &self,
+        state: &MetaState,
         record: &GroupRecord,
         table: &Table,
         backup: Option<&GroupHead>,
@@ -568,6 +569,7 @@ impl<'a> Replicas<'a> {
                 is_outvoted: replica.state.is_outvoted,
                 is_disputed: table.doubt(node, self.id) == Doubt::Disputed,
                 is_recorded: record.role(node).is_some(),
+                is_on_read_replica: state.is_read_replica(node),
             });
         }
         if let Some(last_index) = backup.and_then(|head| head.group.last_index) {
@@ -580,6 +582,7 @@ impl<'a> Replicas<'a> {
                 is_outvoted: false,
                 is_disputed: false,
                 is_recorded: false,
+                is_on_read_replica: false,
             });
         }
         candidates

@@ -192,7 +192,7 @@ impl Intent {
                 node: *node,
                 groups: GroupSelection::Some([group.clone()].into()),
                 role: match stage {
-                    Stage::Copying => Some(*role),
+                    Stage::Copying => Some(state.allowed_role(*node, *role)),
                     _ => None,
                 },
             }],
@@ -265,6 +265,13 @@ fn inherit(state: &MetaState, old: u64, new: &NodeRecord) -> Result<Vec<MetaComm
              {node} instead"
         )));
     }
+
+    if state.is_read_replica(old) {
+        let mut commands = admit(state, new, GroupSelection::All, GroupRole::Learner);
+        commands.extend(vacate(state, old, Some(node)));
+        return Ok(commands);
+    }
+    state.check_may_vote(node)?;
 
     let with_role = |wanted: GroupRole| {
         let groups = state

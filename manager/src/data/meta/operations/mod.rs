@@ -235,7 +235,7 @@ impl MetaState {
     /// Returns whether `node` may vote in the groups of a new family. If the family has no
     /// replication factor, every such node does.
     pub(crate) fn joins_new_groups(&self, node: u64) -> bool {
-        if self.is_vacating(node) {
+        if self.is_vacating(node) || self.is_read_replica(node) {
             return false;
         }
         match self.standing(node) {

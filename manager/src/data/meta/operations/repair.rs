@@ -60,7 +60,7 @@ impl MetaState {
             .nodes
             .keys()
             .copied()
-            .find(|&node| self.is_full_member(node))
+            .find(|&node| self.is_full_member(node) && !self.is_read_replica(node))
         else {
             return Err(MetaRefusal::Invalid("no member would remain".into()));
         };
@@ -69,7 +69,8 @@ impl MetaState {
             .values_mut()
             .filter(|group| group.voters.is_empty())
         {
-            let node = group.learners.first().copied().unwrap_or(member);
+            let mut candidates = group.learners.difference(&self.read_replicas);
+            let node = candidates.next().copied().unwrap_or(member);
             group.place(node, Some(GroupRole::Voter));
         }
         Ok(())
@@ -86,7 +87,14 @@ impl MetaState {
         });
         for group in self.groups.values_mut() {
             if let Some(&source) = sources.get(&group.id) {
-                group.place(source, Some(GroupRole::Voter));
+                // A read replica takes the group over like any source, and then passes its vote on
+                // to the recorded voters.
+                let role = if self.read_replicas.contains(&source) {
+                    GroupRole::Learner
+                } else {
+                    GroupRole::Voter
+                };
+                group.place(source, Some(role));
                 let repaired = Repaired { operation, source };
                 self.operations.repaired.insert(group.id, repaired);
             }
