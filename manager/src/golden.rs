@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use crate::cluster::GroupActed;
 use crate::cluster::inspection::broadcast::Act;
 use crate::data::change::{Changed, GroupGoal, GroupProgress, GroupStep, JointChange, Transferred};
+use crate::data::meta::named::{Attempt, NamedCommand, NamedState};
 use crate::data::meta::{GroupRecord, NodeEntry};
 use crate::data::operations::{Intent, Operation, OperationCommand, Operations, Outcome, Stage};
 use crate::data::replication::{MoveStage, MoveStep, ReplicaMove, Replication, ReplicationCommand};
@@ -828,6 +829,10 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             MetaCommand::Operation(OperationCommand::Retire(Vec::new())),
             "11 04 00",
         ),
+        (
+            MetaCommand::Named(NamedCommand::Abandon { number: 5 }),
+            "12 03 05",
+        ),
         (MetaCommand::Release(ReleaseCommand::Hold), "0e 00"),
         (MetaCommand::Release(ReleaseCommand::Offer(2)), "0e 01 02"),
         (
@@ -1216,6 +1221,7 @@ fn plain_state() -> MetaState {
         protocol: None,
         operations: Operations::default(),
         read_replicas: BTreeSet::new(),
+        named: NamedState::default(),
     }
 }
 
@@ -1273,6 +1279,48 @@ fn states_have_golden_bytes() {
     let (protocol, has_protocol) = (Some(7), "fdfbffffffffffffff".repeat(2));
     let golden = format!("{released} 07 08 {has_release} {marker} {has_protocol} 01 02 01 01 07");
     has_bytes(&MetaState { protocol, ..state }, &golden);
+}
+
+/// Protocol rule M27.
+#[test]
+fn named_shards_have_golden_bytes() {
+    let begin = |token| NamedCommand::Begin {
+        group: NewGroup::new(name("t"), [4]),
+        attempt: Attempt { creator: 4, token },
+    };
+    let number = 1;
+    let publish = NamedCommand::Publish {
+        number,
+        name: "é".to_owned(),
+    };
+    let commands = [
+        (begin(6), "00 01 74 00 01 04 00 04 04 06"),
+        (NamedCommand::Founded { number }, "01 01"),
+        (publish, "02 01 02 c3a9"),
+        (NamedCommand::Abandon { number }, "03 01"),
+    ];
+    all_variants(&commands);
+
+    let meta = crate::Meta::restored(plain_state());
+    for command in commands
+        .map(|(command, _)| command)
+        .into_iter()
+        .chain([begin(7)])
+    {
+        assert_eq!(meta.apply(&MetaCommand::Named(command)), MetaReply::Done);
+    }
+    let state = meta.state();
+    let pending = "01 02 03 742f32 fd02863ba101000000 01 04 00 04 00 04 07";
+    has_bytes(
+        &state.named,
+        &format!("02 01 01 74 01 02 c3a9 01 {pending}"),
+    );
+    let marker = "fdf8ffffffffffffff".repeat(2);
+    let end = format!("0308{marker}01{}09", hex(&encoded(&state.named)));
+    let followed = (MetaState::clone(&state), 9_u8);
+    let bytes = hex(&encoded(&followed));
+    assert!(bytes.ends_with(&end), "{bytes}");
+    has_bytes(&followed, &bytes);
 }
 
 #[test]

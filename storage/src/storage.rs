@@ -16,11 +16,12 @@ use quicraft_transport::internal::folder_lock::FolderLock;
 use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 
 use crate::disk::{Anchor, Disk, create_directory};
+use crate::error::redact;
 use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 use crate::machine::encode;
 use crate::runner::{Runner, SimulatedWork};
 use crate::snapshot::{LOCK, SnapshotDirectory};
-use crate::{Machine, State, StorageError};
+use crate::{Checkpoint, Machine, State, StorageError};
 
 /// The logs and snapshots of all groups of a node. May be cloned to obtain another handle to the
 /// same storage.
@@ -203,21 +204,7 @@ impl Storage {
                 sink.write(&chunk).await?;
             }
 
-            // The vote must never be behind the log, so raise it to the leader of the snapshot's
-            // last entry if necessary. That leader has already won its election.
-            let voted = log.get_log_reader().await.read_vote().await?;
-            if let Some(last) = &position.last_log_id {
-                let is_vote_behind = match &voted {
-                    Some(vote) => *vote.leader_id() < last.leader_id,
-                    None => true,
-                };
-                if is_vote_behind {
-                    let is_committed = false;
-                    let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), is_committed);
-                    log.save_vote(&vote).await?;
-                }
-            }
-
+            raise_vote(&mut log, position).await?;
             let draft = sink.finish().await?.into_draft(&snapshots).await?;
             let metadata = encode::<C>(position)?;
             let commit = move || {
@@ -225,6 +212,49 @@ impl Storage {
                 Ok(())
             };
             snapshots.runner().run(commit).await
+        };
+        store
+            .await
+            .map_err(StorageError::io("write", snapshots.path()))
+    }
+
+    /// Stores the state that `checkpoint` writes as the snapshot of a group that has no data yet. The
+    /// group then opens as if it had applied and purged its log up to `position`. This method is for the
+    /// `quicraft` crate and is not a stable API.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StorageError`] if the group is open, if `checkpoint` fails, or if the disk fails or
+    /// lacks the space.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, either the whole snapshot is stored or none of it.
+    #[doc(hidden)]
+    pub async fn store_first<C>(
+        &self,
+        id: GroupId,
+        position: SnapshotMetaOf<C>,
+        checkpoint: Checkpoint,
+    ) -> Result<(), StorageError>
+    where
+        C: RaftTypeConfig,
+        C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
+    {
+        let mut log = self.log.group::<C>(id)?;
+        let snapshots = self.snapshots.group(id);
+        let store = async {
+            raise_vote(&mut log, &position).await?;
+            let mut draft = snapshots.growing_draft(0).await?;
+            let metadata = encode::<C>(&position)?;
+            let write = move || {
+                let saved = checkpoint(draft.data());
+                // Prefer the disk's own error, whose text is public, to the state's version of it.
+                draft.check()?;
+                saved.map_err(redact)?;
+                draft.commit(&metadata).map(drop)
+            };
+            snapshots.runner().run(write).await
         };
         store
             .await
@@ -277,4 +307,23 @@ impl Storage {
         self.snapshots.close();
         Ok(self.log.close().await?)
     }
+}
+
+/// Raises the vote in `log` to the leader of the last entry at `position` if necessary, because the vote
+/// must never be behind the log. That leader has already won its election.
+async fn raise_vote<C>(log: &mut GroupLog<C>, position: &SnapshotMetaOf<C>) -> io::Result<()>
+where
+    C: RaftTypeConfig,
+    C::LeaderId: RaftLeaderId<Committed = C::LeaderId> + Ord,
+{
+    let Some(last) = &position.last_log_id else {
+        return Ok(());
+    };
+    let voted = log.get_log_reader().await.read_vote().await?;
+    if voted.is_some_and(|vote| *vote.leader_id() >= last.leader_id) {
+        return Ok(());
+    }
+    let is_committed = false;
+    let vote = VoteOf::<C>::from_leader_id(last.leader_id.clone(), is_committed);
+    log.save_vote(&vote).await
 }

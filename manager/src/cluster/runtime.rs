@@ -17,6 +17,7 @@ use super::members::formation::Formation;
 use super::members::own_address::announce_address;
 use super::members::roster::RosterSync;
 use super::members::{peer_addresses, removed_peers};
+use super::named::{follow_pending, purge_names};
 use super::operations::membership::Membership;
 use super::operations::planner::Planner;
 use super::operations::repair::RepairService;
@@ -202,6 +203,11 @@ impl ClusterRuntime {
         ));
 
         cluster.spawn(placement.delete_left_groups());
+        cluster.spawn(follow_pending(
+            Arc::clone(cluster),
+            Arc::clone(&self.replicas),
+        ));
+        cluster.spawn(purge_names(Arc::clone(cluster), Arc::clone(group)));
         cluster.spawn(follow_restores(
             Arc::clone(cluster),
             Arc::clone(&self.inventory),

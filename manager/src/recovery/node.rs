@@ -354,7 +354,7 @@ impl StoppedNode {
             }
         }
         for (id, name) in stored {
-            if !state.retired.contains(&id) {
+            if !state.is_deleted(id) && !state.is_unpublished(id) {
                 heads.push(self.head(&name, id).await?);
             }
         }

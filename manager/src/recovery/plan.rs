@@ -215,13 +215,13 @@ impl Recovery {
 
     /// Returns all copies of each group, by its name and ID. The node's own copy comes first.
     async fn copies(&self, node: &mut StoppedNode) -> Result<Copies, RecoveryError> {
-        let retired = node.meta.state().retired.clone();
+        let state = node.meta.state();
         let mut in_files = Vec::new();
         for (position, file) in self.files.iter().enumerate() {
             let is_export = file.summary.header.kind == BackupKind::Export;
             for head in &file.heads {
                 let group = &head.group;
-                if retired.contains(&group.id) {
+                if state.is_deleted(group.id) {
                     continue;
                 }
                 // Open the local copy too, because an interrupted recovery may have stored a group
@@ -693,7 +693,9 @@ impl RecoveryPlan {
 
         let old = node.meta.state();
         let mut new = if recovery.is_restore {
-            state::restored(&old, &recovery.spec)?
+            let heads = recovery.files.iter().flat_map(|file| &file.heads);
+            let listed = heads.map(|head| head.group.id).collect();
+            state::restored(&old.with_named_shards(&listed), &recovery.spec)?
         } else {
             state::recovered(&old, &recovery.spec, &self.report.survivors)?
         };

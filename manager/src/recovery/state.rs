@@ -123,6 +123,7 @@ fn led_by(me: u64, mut state: MetaState) -> MetaState {
     state.is_restored = true;
     state.read_replicas.remove(&me);
     state.update_read_replicas();
+    state.named.abandon_all();
     if let Some(replication) = &mut state.replication {
         replication.vacating.clear();
         replication.is_paused = false;

@@ -444,7 +444,8 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns a [`ClusterError`]. After [`ClusterError::NotFormed`], which means that the deadline
-    /// passed, the bootstrap continues in the background.
+    /// passed, the bootstrap continues in the background. The call is refused if the application
+    /// [declares its families](GroupFactory::families), as the `quicraft` crate does.
     ///
     /// # Cancel safety
     ///
@@ -488,7 +489,8 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns a [`ClusterError`] if the deletion was refused or could not be confirmed.
+    /// Returns a [`ClusterError`] if the deletion was refused or could not be confirmed. It is refused
+    /// if the application [declares its families](GroupFactory::families).
     ///
     /// # Cancel safety
     ///
@@ -500,6 +502,7 @@ impl RaftManager {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         let cluster = &self.runtime()?.cluster;
+        groups::check_undeclared(cluster, group)?;
         groups::delete(cluster, &|name| name == group, deadline).await?;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The application's factory, which opens and deletes the groups assigned to this node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -8,7 +9,7 @@ use quicraft_transport::GroupId;
 
 use super::RaftManager;
 use crate::cluster::ReplicaFactory;
-use crate::node::directory::Declared;
+use crate::node::directory::{Declared, NAMED_COUNT};
 use crate::{FactoryError, GroupName, MetaState, ShardFamily};
 
 /// Opens and destroys this node's replicas of groups. Implemented by the application.
@@ -71,9 +72,16 @@ pub trait GroupFactory: Send + Sync + 'static {
     ///
     /// If the families are declared, [`create_family`](crate::RaftManager::create_family) and
     /// [`delete_family`](crate::RaftManager::delete_family) first ask all nodes for theirs, and
-    /// refuse a change that contradicts them.
+    /// refuse a change that contradicts them. Single groups can be neither created nor deleted.
     fn families(&self) -> Option<Vec<ShardFamily>> {
         None
+    }
+
+    /// Returns the sets of named shards that the application declares in addition to its families. This
+    /// method is for the `quicraft` crate and is not a stable API.
+    #[doc(hidden)]
+    fn named_sets(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Checks that the application's settings fit the groups in `cluster`. This is called twice per
@@ -173,8 +181,11 @@ impl Declared for ManagedFactory {
         self.factory.runs(name)
     }
 
-    fn families(&self) -> Option<Vec<ShardFamily>> {
-        self.factory.families()
+    fn families(&self) -> Option<BTreeMap<String, u32>> {
+        let numbered = self.factory.families()?.into_iter();
+        let counts = numbered.map(|family| (family.name().to_owned(), family.shards()));
+        let named = self.factory.named_sets().into_iter();
+        Some(counts.chain(named.map(|set| (set, NAMED_COUNT))).collect())
     }
 
     fn check(&self, state: &MetaState) -> Result<(), FactoryError> {

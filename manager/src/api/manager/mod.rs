@@ -13,6 +13,7 @@ mod cluster;
 pub(crate) mod diagnostics;
 mod factory;
 pub(crate) mod inspector;
+mod named;
 mod operations;
 mod repair;
 mod replicas;

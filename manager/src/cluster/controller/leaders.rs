@@ -5,7 +5,6 @@
 //! nothing else happens.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_transport::NodeId;
@@ -30,18 +29,17 @@ impl Controller {
         };
         let rest = Rest::new();
         loop {
-            let state = match changes.wait_for(|state| is_enabled(state)).await {
-                Ok(state) => Arc::clone(&state),
-                Err(_) => return,
-            };
-            let is_calm = self.watch_for_changes(&state);
+            if changes.wait_for(|state| is_enabled(state)).await.is_err() {
+                return;
+            }
+            let is_calm = self.watch_for_changes();
             let changed = async {
                 while is_calm() {
                     sleep(cluster.config().watch_interval).await;
                 }
             };
             let passes = async {
-                self.make_passes(&state, &rest, &is_calm).await;
+                self.make_passes(&rest, &is_calm).await;
                 pending().await
             };
             tokio::select! {
@@ -52,21 +50,23 @@ impl Controller {
         }
     }
 
-    /// Records the current observations. The returned function checks that they have not changed, and
-    /// that the cluster state is still `state`.
-    fn watch_for_changes(&self, state: &Arc<MetaState>) -> impl Fn() -> bool + Sync {
+    /// Records the current observations. The returned function checks that neither they nor the cluster
+    /// state have changed. Named shards do not count, because they may come and go all the time.
+    fn watch_for_changes(&self) -> impl Fn() -> bool + Sync {
+        let revision = self.cluster.meta.revision();
         let table = self.cluster.peers().table();
-        let links_total = self.links_total(state);
+        let links_total = self.links_total();
         move || {
-            Arc::ptr_eq(state, &self.cluster.meta.state())
+            revision == self.cluster.meta.revision()
                 && table.is_like(&self.cluster.peers().table())
-                && links_total == self.links_total(state)
+                && links_total == self.links_total()
         }
     }
 
-    /// Returns the number of links that were ever established to the nodes in `state`. That number
+    /// Returns the number of links that were ever established to the admitted nodes. That number
     /// also reveals a quick restart of a peer.
-    fn links_total(&self, state: &MetaState) -> u64 {
+    fn links_total(&self) -> u64 {
+        let state = self.cluster.meta.state();
         let transport = self.cluster.transport();
         state
             .admitted()
@@ -76,12 +76,12 @@ impl Controller {
             .sum()
     }
 
-    async fn make_passes(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) {
+    async fn make_passes(&self, rest: &Rest, is_calm: &MayMove<'_>) {
         let config = self.cluster.config();
         let mut pause = config.rebalance_delay.max(config.watch_interval);
         loop {
             rest.wait(Instant::now() + pause).await;
-            let were_even = self.balance(state, rest, is_calm).await;
+            let were_even = self.balance(rest, is_calm).await;
             if were_even {
                 return;
             }
@@ -95,12 +95,14 @@ impl Controller {
     /// No leader moves unless the cluster still `is_calm`. This matters because a node that has
     /// just returned receives the whole log almost immediately, but needs a few seconds to detect
     /// that it is behind in applying the log.
-    async fn balance(&self, state: &MetaState, rest: &Rest, is_calm: &MayMove<'_>) -> bool {
+    async fn balance(&self, rest: &Rest, is_calm: &MayMove<'_>) -> bool {
         let directory = &self.cluster.directory;
         let deadline = Instant::now() + PAUSE_MAX;
         let mut groups = directory.all();
+        let state = self.cluster.meta.state();
         groups.retain(|group| state.meta.as_ref() != Some(group.name()));
-        groups.retain(|group| !self.cluster.progress.is_unused(state, group.name()));
+        groups.retain(|group| !self.cluster.progress.is_unused(&state, group.name()));
+        drop(state);
 
         let balanced = Leaders::new(directory)
             .balance(&self.cluster.monitor, groups, rest, is_calm, deadline)

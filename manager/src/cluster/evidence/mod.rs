@@ -17,11 +17,12 @@ pub(crate) use self::own::describe;
 pub(super) use self::own::{OwnEvidence, keep_history};
 use self::rules::{Obstacle, Response, Responses};
 use super::Cluster;
+use crate::GroupName;
 use crate::data::config::STEP_TIMEOUT;
 use crate::data::error::ClusterError;
 use crate::data::meta::{MetaState, NodeStanding};
+use crate::node::directory::NAMED_COUNT;
 use crate::requests::control::{at_most, halfway_to, is_before, method};
-use crate::{GroupName, ShardFamily};
 
 /// The first protocol version with [`method::EVIDENCE`].
 const EVIDENCE_SINCE: u16 = 10;
@@ -31,7 +32,7 @@ const EVIDENCE_SINCE: u16 = 10;
 pub(crate) struct Evidence {
     /// The release that the node runs.
     pub(crate) release: u64,
-    /// The number of groups in each family that the application declares, by name. It is `None` for
+    /// The number of groups in each family that the application declares, by name, or [`NAMED_COUNT`]. It is `None` for
     /// an application that runs whichever groups the cluster has.
     pub(crate) declared: Option<BTreeMap<String, u32>>,
     /// The highest release that has declared each family on the node.
@@ -71,14 +72,17 @@ pub(super) async fn check_switch(
         })
 }
 
-/// Checks that every node that responds declares `family`.
+/// Checks that every node that responds declares the family `name` with `count` groups, or as a set of
+/// named shards if that is `None`.
 pub(super) async fn check_creation(
     cluster: &Cluster,
-    family: &ShardFamily,
+    name: &str,
+    count: Option<u32>,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
-    let rule = |_: &MetaState, responses: &Responses| rules::creation(responses, family);
-    check_family(cluster, family.name(), &rule, deadline).await
+    let count = count.unwrap_or(NAMED_COUNT);
+    let rule = |_: &MetaState, responses: &Responses| rules::creation(responses, name, count);
+    check_family(cluster, name, &rule, deadline).await
 }
 
 /// Checks that no node declares the family `name`.

@@ -132,7 +132,7 @@ fn update_failures(cluster: &Cluster, failed: &mut BTreeMap<u64, u64>) {
         return;
     }
 
-    failed.retain(|id, _| !state.retired.contains(id));
+    failed.retain(|id, _| !state.is_deleted(*id));
     for (name, group) in &state.groups {
         if !troubles.contains_key(&group.id) && !failed.contains_key(&group.id) {
             continue;

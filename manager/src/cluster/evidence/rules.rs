@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Evidence, Replica};
+use crate::GroupName;
 use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
-use crate::{GroupName, ShardFamily};
+use crate::node::directory::NAMED_COUNT;
 
 /// The result of asking a node for its evidence.
 #[derive(Clone, Debug)]
@@ -43,6 +44,8 @@ pub(super) enum Cause {
     Undeclared,
     #[error("it declares {0} of them; declare the same number on all nodes")]
     OtherCount(u32),
+    #[error("they are named on one node and numbered on another; declare them alike on all nodes")]
+    OtherKind,
     #[error("it still declares them")]
     Declared,
     #[error(
@@ -133,16 +136,17 @@ fn can_elect(group: &GroupRecord, responses: &Responses) -> bool {
     excused * 2 < group.voters.len()
 }
 
-/// Allows the creation of `family` if the nodes that respond declare it. A node that is down is no
+/// Allows the creation of groups in the family `name` if the nodes that respond declare it with `count`. A node that is down is no
 /// obstacle, because it ignores the groups if it returns without the declaration.
-pub(super) fn creation(responses: &Responses, family: &ShardFamily) -> Result<(), Obstacle> {
+pub(super) fn creation(responses: &Responses, name: &str, count: u32) -> Result<(), Obstacle> {
     for (node, evidence) in provided(responses) {
         let Some(declared) = &evidence.declared else {
             continue;
         };
-        let cause = match declared.get(family.name()) {
-            Some(&count) if count == family.shards() => continue,
-            Some(&count) => Cause::OtherCount(count),
+        let cause = match declared.get(name) {
+            Some(&own) if own == count => continue,
+            Some(&own) if own == NAMED_COUNT || count == NAMED_COUNT => Cause::OtherKind,
+            Some(&own) => Cause::OtherCount(own),
             None => Cause::Undeclared,
         };
         return Err(Obstacle { node, cause });
@@ -301,8 +305,9 @@ mod tests {
 
     #[test]
     fn creation_needs_the_same_declaration_on_the_nodes_that_respond() {
-        let family = ShardFamily::new("orders", 4).unwrap();
-        let decide = |second| creation(&numbered([declaring(Some(4), None), second]), &family);
+        let decide = |second| creation(&numbered([declaring(Some(4), None), second]), "orders", 4);
+        let named = declaring(Some(NAMED_COUNT), None);
+        assert_eq!(decide(named), blocked(2, Cause::OtherKind));
         for second in [Response::Silent, Response::Outdated, holding(Running)] {
             assert_eq!(decide(second), Ok(()));
         }

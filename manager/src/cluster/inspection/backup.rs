@@ -68,8 +68,8 @@ pub(crate) fn write_backup<'a>(
             let written = match snapshot(cluster, name, record, limit, coverage).await {
                 Ok(snapshot) => writer.group(snapshot, &mut progress).await,
                 // Skip a group that was deleted during the backup. If the meta group's snapshot
-                // still lists the group, the group is restored empty.
-                Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
+                // still lists the group, it is restored empty, or not at all if it is a named shard.
+                Err(_) if cluster.meta.state().is_deleted(record.id) => Ok(()),
                 Err(BackupError::Group { group, reason })
                     if coverage == Coverage::Partial && Some(name) != state.meta.as_ref() =>
                 {

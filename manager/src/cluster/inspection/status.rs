@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::cluster::evidence::declared_elsewhere;
 use crate::node::watch::{ClusterStatus, Observations, assemble_with};
 use crate::requests::control::method;
+use crate::{MetaState, NodeReport};
 
 /// How long a node that has shut down gracefully is expected to come back by itself.
 const RESTART_MAX: Duration = Duration::from_secs(5 * 60);
@@ -60,6 +61,7 @@ impl Cluster {
                 lag_max: Some(self.config().health_grace),
             };
 
+            let state = without_transient_shards(&state, &self.meta.state(), &mut reports);
             let mut status = assemble_with(reports, &state, observations);
             for group in &mut status.groups {
                 // During an upgrade, other nodes may still run the group.
@@ -121,6 +123,24 @@ impl Cluster {
         }
         awaiting
     }
+}
+
+/// Leaves out the named shards that did not exist for the whole time in which the `reports` were made,
+/// from the state `before` until the state `after`. Their replicas would seem to be missing.
+fn without_transient_shards(
+    before: &MetaState,
+    after: &MetaState,
+    reports: &mut BTreeMap<u64, Result<NodeReport, String>>,
+) -> MetaState {
+    let remaining = after.groups.values().map(|group| group.id).collect();
+    let state = before.with_named_shards(&remaining);
+    for report in reports.values_mut().flatten() {
+        report.groups.retain(|group| {
+            let id = group.status.id.get();
+            !after.named.reserves(id) || state.named.is_published(id)
+        });
+    }
+    state
 }
 
 /// Returns whether a node that has ended its link with `shutdown` is expected to come back by itself.

@@ -10,7 +10,7 @@ use crate::cluster::settings::factors;
 use crate::cluster::settings::oldest_protocol::switched_state;
 use crate::cluster::spec::check_group_id;
 use crate::data::error::ClusterError;
-use crate::data::meta::{MetaCommand, MetaState, NewGroup};
+use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup};
 use crate::data::operations::OperationCommand;
 use crate::plan::voters::{Inputs, place};
 use crate::requests::control::halfway_to;
@@ -23,6 +23,7 @@ pub(crate) fn create(
     deadline: Instant,
 ) -> BoxFuture<'_, Result<(), ClusterError>> {
     Box::pin(async move {
+        check_undeclared(cluster, &group.name)?;
         check_group_id(&group)?;
         let name = group.name.clone();
         let started = Instant::now();
@@ -32,6 +33,18 @@ pub(crate) fn create(
             .await?;
         await_bootstrap(cluster, &[name], started, deadline).await
     })
+}
+
+/// Refuses to create or delete a single group for an application that declares its families. Its nodes
+/// could not run a further group, nor a family that lacks one.
+pub(crate) fn check_undeclared(cluster: &Cluster, group: &GroupName) -> Result<(), ClusterError> {
+    if cluster.progress.families().is_none() {
+        return Ok(());
+    }
+    Err(ClusterError::Refused(MetaRefusal::Invalid(format!(
+        "cannot create or delete the single group {group}, because the application declares its \
+         shards; use named shards, or create and retire a whole set"
+    ))))
 }
 
 /// Returns the voter that should bootstrap `group`. This is the requested node, unless that is
@@ -101,7 +114,7 @@ pub(crate) fn create_family<'a>(
             if missing.is_empty() {
                 return await_bootstrap(cluster, &names, started, deadline).await;
             }
-            check_creation(cluster, family, deadline).await?;
+            check_creation(cluster, family.name(), Some(family.shards()), deadline).await?;
             place_and_record(cluster, &state, &missing, deadline).await?;
         }
     })

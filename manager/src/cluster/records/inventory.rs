@@ -17,6 +17,8 @@ use super::files::{self, FileError, GROUPS, KeepError, keep};
 use super::unfinished_restore;
 use crate::GroupName;
 use crate::cluster::Cluster;
+use crate::data::meta::MetaState;
+use crate::data::meta::named::{NAMED_SHARDS_MAX, named_id, named_number};
 use crate::group::{CONTRADICTED_FILE, Left};
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
@@ -58,22 +60,57 @@ pub(in crate::cluster) struct Record {
     /// The groups for which the application may have data, by ID.
     pub(in crate::cluster) stored: BTreeMap<u64, GroupName>,
     /// The groups that the node has left and not fully rejoined, by ID. Deleted groups stay in the
-    /// map, because a restart can replay a meta state from before the deletion.
+    /// map, because a restart can replay a meta state from before the deletion. For named shards,
+    /// `deletions` serves that purpose in constant space.
     ///
     /// Each value is the encoded log entry that the node must reach to rejoin the group, or an
     /// empty string if that entry is not known yet.
     pub(in crate::cluster) left: BTreeMap<u64, String>,
+    /// The number of named shards that the cluster had deleted when one was last dropped from `left`.
+    deletions: u64,
 }
 
 impl Record {
-    /// Serializes the record: one line for the epoch, then one for each group.
+    /// Drops the named shards from `left` that `state` has deleted, and whose data is gone.
+    pub(in crate::cluster) fn forget_deleted(&mut self, state: &MetaState) {
+        let count = self.left.len();
+        self.left.retain(|&id, _| {
+            let is_deleted = named_number(id).is_some_and(|number| state.named.is_deleted(number));
+            !is_deleted || self.stored.contains_key(&id)
+        });
+        if self.left.len() < count {
+            self.deletions = self.deletions.max(state.named.deletions());
+        }
+    }
+
+    /// Serializes the record: one line for the epoch, then one for each group. The named shards of a set
+    /// share a line of ranges, because the file is written whenever one is created or deleted.
     fn text(&self) -> String {
         let mut lines = vec![self.epoch.to_string()];
-        for (group, name) in &self.stored {
-            lines.push(format!("stored {group} {name}"));
+        let mut named = BTreeMap::<&str, Vec<(u32, u32)>>::new();
+        for (&group, name) in &self.stored {
+            let Some(number) = name.shard().filter(|&number| named_id(number) == group) else {
+                lines.push(format!("stored {group} {name}"));
+                continue;
+            };
+            let ranges = named.entry(name.family()).or_default();
+            match ranges.last_mut() {
+                Some((_, last)) if *last + 1 == number => *last = number,
+                _ => ranges.push((number, number)),
+            }
+        }
+        for (set, ranges) in named {
+            let ranges: Vec<_> = ranges
+                .iter()
+                .map(|(first, last)| format!("{first}-{last}"))
+                .collect();
+            lines.push(format!("named {set} {}", ranges.join(" ")));
         }
         for (group, floor) in &self.left {
             lines.push(format!("left {group} {floor}"));
+        }
+        if self.deletions > 0 {
+            lines.push(format!("deletions {}", self.deletions));
         }
         lines.join("\n")
     }
@@ -86,20 +123,41 @@ impl Record {
             ..Self::default()
         };
         for line in lines {
-            let (kind, rest) = line.split_once(' ')?;
-            let (group, value) = rest.split_once(' ')?;
-            let group = group.parse().ok()?;
-            match kind {
-                "stored" => {
-                    record.stored.insert(group, GroupName::parse(value).ok()?);
+            match line.split_once(' ')? {
+                ("stored", rest) => {
+                    let (group, name) = rest.split_once(' ')?;
+                    let name = GroupName::parse(name).ok()?;
+                    record.stored.insert(group.parse().ok()?, name);
                 }
-                "left" => {
-                    record.left.insert(group, value.to_owned());
+                ("named", rest) => record.parse_named(rest)?,
+                ("left", rest) => {
+                    let (group, floor) = rest.split_once(' ')?;
+                    record.left.insert(group.parse().ok()?, floor.to_owned());
                 }
+                ("deletions", count) => record.deletions = count.parse().ok()?,
                 _ => return None,
             }
         }
         Some(record)
+    }
+
+    /// Adds the named shards in a `line` that has a set and ranges of numbers.
+    fn parse_named(&mut self, line: &str) -> Option<()> {
+        let mut words = line.split(' ');
+        let set = GroupName::single(words.next()?).ok()?;
+        for range in words {
+            let (first, last) = range.split_once('-')?;
+            let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
+            // Shards that are still being deleted come on top of the limit.
+            if numbers.size_hint().0 > 2 * NAMED_SHARDS_MAX {
+                return None;
+            }
+            for number in numbers {
+                let name = GroupName::of_shard(set.family(), number);
+                self.stored.insert(named_id(number), name);
+            }
+        }
+        Some(())
     }
 
     /// Returns whether the incarnation numbered `epoch` can trust the record to list every group
@@ -149,13 +207,13 @@ impl Inventory {
         self.record().stored.remove(&id);
     }
 
-    /// Returns those of the `deleted` groups whose data this node has [retained](Self::retain). Each
+    /// Returns the groups that `state` has deleted, and whose data this node has [retained](Self::retain). Each
     /// group is returned only once.
-    pub(in crate::cluster) fn release(&self, deleted: &BTreeSet<u64>) -> BTreeMap<u64, GroupName> {
+    pub(in crate::cluster) fn release(&self, state: &MetaState) -> BTreeMap<u64, GroupName> {
         let mut retained = lock(&self.retained);
         let (released, others): (BTreeMap<_, _>, _) = std::mem::take(&mut *retained)
             .into_iter()
-            .partition(|(id, _)| deleted.contains(id));
+            .partition(|&(id, _)| state.is_deleted(id));
         *retained = others;
         if let Some(swept) = &self.swept {
             lock(swept).extend(released.keys());
@@ -177,21 +235,27 @@ impl Inventory {
         self.record().stored.clone()
     }
 
-    /// Returns those of the `deleted` groups that this node may store without knowing it, because it
+    /// Returns the deleted groups of `state` that this node may store without knowing it, because it
     /// has lost its record. Each group is returned only once.
-    pub(in crate::cluster) fn forgotten(&self, deleted: &BTreeSet<u64>) -> Vec<u64> {
+    pub(in crate::cluster) fn forgotten(&self, state: &MetaState) -> Vec<u64> {
         let Some(swept) = &self.swept else {
             return Vec::new();
         };
         let mut swept = lock(swept);
         let mut forgotten = Vec::new();
-        for &id in deleted {
+        for id in state.deleted() {
             let is_new = swept.insert(id);
             if is_new && !self.stores(id) {
                 forgotten.push(id);
             }
         }
         forgotten
+    }
+
+    /// Returns how many named shards a state must have deleted before this node may open one that it
+    /// does not store. An older state may list a shard whose data this node has deleted.
+    pub(in crate::cluster) fn deletions(&self) -> u64 {
+        self.record().deletions
     }
 
     /// Returns whether the application may have local data for `group`.
@@ -204,12 +268,10 @@ impl Inventory {
         &self,
         change: impl FnOnce(&mut Record),
     ) -> Result<(), KeepError> {
+        // Change the record first, so that concurrent changes share the next write.
+        change(&mut self.record());
         let mut written = self.written.lock().await;
-        let text = {
-            let mut record = self.record();
-            change(&mut record);
-            record.text()
-        };
+        let text = self.record().text();
         if text == *written {
             return Ok(());
         }
@@ -311,7 +373,7 @@ pub(crate) fn reset_inventory(
     let record = Record {
         epoch: directory.epoch(),
         stored,
-        left: BTreeMap::new(),
+        ..Record::default()
     };
     Ok(directory.keep(GROUPS, &record.text())?)
 }
@@ -320,13 +382,23 @@ pub(crate) fn reset_inventory(
 mod tests {
     use super::*;
 
+    fn named(set: &str, number: u32) -> (u64, GroupName) {
+        (named_id(number), GroupName::of_shard(set, number))
+    }
+
     #[test]
     fn record_round_trips() {
         let full = Record {
             epoch: 3,
-            stored: BTreeMap::from([(9, GroupName::parse("orders/1").unwrap())]),
+            stored: [(9, GroupName::parse("orders/1").unwrap())]
+                .into_iter()
+                .chain([1, 2, 3, 5].map(|number| named("a", number)))
+                .chain([4, u32::MAX].map(|number| named("b", number)))
+                .collect(),
             left: BTreeMap::from([(7, String::new()), (9, "0a1b".to_owned())]),
+            deletions: 6,
         };
+        assert!(full.text().contains("\nnamed a 1-3 5-5\n"));
         let epoch = 3;
         let empty = Record {
             epoch,
@@ -342,6 +414,8 @@ mod tests {
             "3\nleft x 0a\n",
             "3\nstored 7 X\n",
             "3\ngone 7 0a\n",
+            "3\nnamed a 7\n",
+            "3\nnamed a 1-4000000000\n",
         ] {
             assert_eq!(Record::parse(damaged), None, "{damaged:?}");
         }

@@ -28,7 +28,7 @@ enum BootstrapError {
 
 /// Returns the records of the given nodes that have registered with the cluster. Unregistered nodes
 /// are left out, and are added to the group later like any new node.
-fn registered(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
+pub(in crate::cluster) fn registered(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
     nodes
         .iter()
         .filter_map(|node| state.nodes.get(node))
@@ -193,7 +193,8 @@ async fn bootstrap(
     Ok(())
 }
 
-async fn initialize(
+/// Stores the first membership of `group`, and adds its learners.
+pub(in crate::cluster) async fn initialize(
     cluster: &Cluster,
     group: &Arc<dyn GroupOperations>,
     voters: Vec<NodeRecord>,

@@ -24,6 +24,7 @@ pub(super) mod removal;
 pub(super) mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -31,6 +32,7 @@ use quicraft_transport::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::group_bootstrap::registered;
 use super::Cluster;
 use super::records::inventory::Inventory;
 use crate::data::change::{GroupGoal, GroupStep};
@@ -93,7 +95,7 @@ impl Replicas {
     }
 
     /// Subscribes to the groups that are being opened.
-    pub(super) fn watch_opening(&self) -> watch::Receiver<BTreeSet<GroupName>> {
+    pub(in crate::cluster) fn watch_opening(&self) -> watch::Receiver<BTreeSet<GroupName>> {
         self.opening.subscribe()
     }
 
@@ -118,11 +120,14 @@ impl Replicas {
     ///
     /// All nodes use the same order. Otherwise, after a restart, groups would wait for members that
     /// open them much later.
-    pub(super) async fn open(self: &Arc<Self>, mut closed: Vec<(u64, GroupName)>) {
+    pub(in crate::cluster) async fn open(self: &Arc<Self>, mut closed: Vec<(u64, GroupName)>) {
         let stored = closed.clone();
         let recorded = self
             .inventory
-            .update(|record| record.stored.extend(stored))
+            .update(|record| {
+                record.stored.extend(stored);
+                record.forget_deleted(&self.cluster.meta.state());
+            })
             .await;
         if let Err(error) = recorded {
             // The change is in effect in memory, and the next write stores it.
@@ -192,7 +197,22 @@ impl Replicas {
     ) -> Result<(), OpenError> {
         let cluster = &self.cluster;
         let node = cluster.me();
-        let mut opening = self.factory.open(name.clone(), GroupId::new(id));
+        let state = cluster.meta.state();
+        // The group may have been deleted since it was found to be closed.
+        if state.is_deleted(id) {
+            return Ok(());
+        }
+        let seeding = cluster.attempts.seed(&state, id).map(|(seed, voters)| {
+            let voters = registered(&state, voters);
+            seed(GroupId::new(id), voters)
+        });
+        drop(state);
+        let mut opening = pin!(async {
+            if let Some(seeding) = seeding {
+                seeding.await?;
+            }
+            self.factory.open(name.clone(), GroupId::new(id)).await
+        });
         let limit = cluster.config().change_timeout;
         let opened = match timeout(limit, &mut opening).await {
             Ok(opened) => opened,
@@ -388,7 +408,7 @@ impl Replicas {
         let cluster = &self.cluster;
         let state = cluster.meta.state();
         let is_rebuilt = state.operations.awaits_deletion(name) == Some(cluster.me());
-        let reason = if state.retired.contains(&id) {
+        let reason = if state.is_deleted(id) {
             None
         } else if !self.inventory.is_durable() {
             Some(
@@ -450,6 +470,7 @@ impl Replicas {
         // If this fails, the next incarnation deletes the group again.
         let forgotten = self.inventory.update(|record| {
             record.stored.remove(&id);
+            record.forget_deleted(&cluster.meta.state());
         });
         drop(forgotten.await);
         cluster.set_group_problem(name, None);

@@ -81,9 +81,13 @@ impl Placement {
         let cluster = &self.cluster;
         let stored = self.inventory.stored();
         let deleting = self.replicas.watch_deleting().borrow().clone();
+        let is_replayed = state.named.deletions() < self.inventory.deletions();
         let mut closed = Vec::new();
         for (name, group) in &state.groups {
-            let is_here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
+            // This node may have deleted a named shard that a replayed state still lists.
+            let may_be_deleted = is_replayed && state.named.is_published(group.id);
+            let is_assigned = group.role(cluster.me()).is_some() && !may_be_deleted;
+            let is_here = is_assigned || stored.contains_key(&group.id);
             let is_closed =
                 !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
             if is_here
@@ -132,12 +136,12 @@ impl Placement {
     /// cluster has deleted, and groups that this node left before a restart without deleting their
     /// data.
     fn delete_unneeded(&self, state: &MetaState) {
-        for (id, name) in self.inventory.release(&state.retired) {
+        for (id, name) in self.inventory.release(state) {
             self.replicas.delete(name, id);
         }
         // Use a placeholder name, because the cluster state keeps only the ID of a deleted group.
         if let Ok(name) = GroupName::single("deleted") {
-            for id in self.inventory.forgotten(&state.retired) {
+            for id in self.inventory.forgotten(state) {
                 self.replicas.delete(name.clone(), id);
             }
         }
@@ -146,7 +150,7 @@ impl Placement {
             // log entry that the node must reach to rejoin).
             let lacks_floor = self.inventory.has_left(id) == Left::Noted(UNKNOWN_FLOOR.to_owned());
             let is_abandoned = || lacks_floor && !self.cluster.has_role(&name, id);
-            if state.retired.contains(&id) || is_abandoned() {
+            if state.is_deleted(id) || is_abandoned() {
                 self.replicas.delete(name, id);
             }
         }

@@ -316,6 +316,16 @@ pub enum ClusterError {
         /// The IDs of the unavailable nodes.
         nodes: Vec<u64>,
     },
+    /// A named shard has not been created in time.
+    #[error("node {node} cannot create a shard in {set:?}: {reason}")]
+    NotCreated {
+        /// The node that was asked.
+        node: u64,
+        /// The name of the set of shards.
+        set: String,
+        /// The cause and its remedy.
+        reason: String,
+    },
 }
 
 /// The label under which a status reports that a peer refuses this node with `STALE_INCARNATION`. That
@@ -402,6 +412,7 @@ impl ClusterError {
                 | Self::Meta(_)
                 | Self::Groups { .. }
                 | Self::NotSeated { .. }
+                | Self::NotCreated { .. }
                 | Self::CannotJoin { .. }
                 | Self::ReadingBackup { .. }
                 | Self::NotEvacuated { .. }

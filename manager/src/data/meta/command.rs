@@ -7,6 +7,7 @@ use quicraft_transport::internal::Captured;
 use quicraft_transport::openraft_010::CodecError;
 use serde::{Deserialize, Serialize};
 
+use super::named::NamedCommand;
 use super::node_record::{NodeRecord, NodeStanding};
 use super::operations::OperationCommand;
 use super::release::ReleaseCommand;
@@ -230,6 +231,10 @@ pub enum MetaCommand {
     /// Begins, advances or ends an [operation](crate::operations). It is proposed only after
     /// [`MetaCommand::Protocol`].
     Operation(OperationCommand),
+    /// Takes a step in the creation of a named shard. Only the `quicraft` crate proposes it, and only
+    /// once protocol version 10 is active.
+    #[doc(hidden)]
+    Named(NamedCommand),
 }
 
 /// These functions are for the `quicraft` crate. They are not generic, so the serde code is
@@ -270,6 +275,7 @@ impl fmt::Display for MetaCommand {
             Self::Replication(_) => f.write_str("change the replication"),
             Self::Protocol(version) => write!(f, "switch to protocol version {version}"),
             Self::Operation(_) => f.write_str("change an operation"),
+            Self::Named(_) => f.write_str("create a named shard"),
         }
     }
 }

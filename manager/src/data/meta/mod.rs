@@ -2,6 +2,7 @@
 //! The application embeds this state in the group's state machine, alongside any data of its own.
 
 mod command;
+pub(crate) mod named;
 mod node_record;
 pub(crate) mod operations;
 mod read_replicas;
@@ -14,6 +15,7 @@ mod tests;
 pub(crate) mod zones;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
@@ -37,6 +39,8 @@ pub use state::{GroupRecord, MetaState, NodeEntry};
 #[derive(Clone, Debug)]
 pub struct Meta {
     state: watch::Sender<Arc<MetaState>>,
+    /// See [`Meta::revision`].
+    revision: Arc<AtomicU64>,
 }
 
 impl Default for Meta {
@@ -54,7 +58,10 @@ impl Meta {
     /// Creates a handle from a state that the application loaded from disk.
     pub fn restored(state: MetaState) -> Self {
         let (state, _) = watch::channel(Arc::new(state));
-        Self { state }
+        Self {
+            state,
+            revision: Arc::default(),
+        }
     }
 
     /// Applies a command and returns the reply for its proposer. Commands must be applied in log
@@ -63,10 +70,19 @@ impl Meta {
     pub fn apply(&self, command: &MetaCommand) -> MetaReply {
         let mut reply = MetaReply::Done;
         self.state.send_if_modified(|state| {
+            // Apply these commands in place, so that their cost does not grow with the number of shards.
+            if state.changes_named_shard(command) {
+                if let Err(refusal) = Arc::make_mut(state).apply(command) {
+                    reply = MetaReply::Refused(refusal);
+                }
+                return reply == MetaReply::Done;
+            }
+
             // Apply `GroupFounded` in place. Every group causes one such command, so copying the
             // state for each of them would make bootstrap quadratic. This is safe, because the
             // command is never refused for a group that the state lists.
             if completes_bootstrap(state, command) {
+                self.revision.fetch_add(1, Ordering::Relaxed);
                 return Arc::make_mut(state).apply(command).is_ok();
             }
 
@@ -78,6 +94,7 @@ impl Meta {
             }
             let modified = next != **state;
             if modified {
+                self.revision.fetch_add(1, Ordering::Relaxed);
                 *state = Arc::new(next);
             }
             modified
@@ -87,7 +104,14 @@ impl Meta {
 
     /// Replaces the applied state with the state from a snapshot.
     pub fn install(&self, state: MetaState) {
+        self.revision.fetch_add(1, Ordering::Relaxed);
         self.state.send_replace(Arc::new(state));
+    }
+
+    /// Returns a number that rises with every change to the state, other than the creation and the
+    /// deletion of named shards.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Relaxed)
     }
 
     /// Returns the currently applied state.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
+use super::named::NamedState;
 use super::node_record::{NodeRecord, NodeStanding};
 use super::operations::Operations;
 use super::release::ReleaseState;
@@ -112,7 +113,7 @@ pub struct MetaState {
     pub groups: BTreeMap<GroupName, GroupRecord>,
     /// The `meta` group's name, once the cluster is bootstrapped.
     pub meta: Option<GroupName>,
-    /// The IDs of deleted groups.
+    /// The IDs of deleted groups, other than named shards.
     pub retired: BTreeSet<u64>,
     /// The zones of the nodes and the zone settings of the groups, or `None` if the cluster has
     /// never used zones.
@@ -134,6 +135,10 @@ pub struct MetaState {
     /// The IDs of the [read replicas](crate::RaftManager::add_read_replica), which vote in no group.
     /// There are none before the cluster has switched to protocol version 10.
     pub read_replicas: BTreeSet<u64>,
+    /// The names of the shards that the `quicraft` crate has created at run time. This field is not a
+    /// stable API.
+    #[doc(hidden)]
+    pub named: NamedState,
 }
 
 impl MetaState {
@@ -188,12 +193,35 @@ impl MetaState {
     /// Applies a command. A refused command may be partly applied, so the caller must discard the
     /// state.
     pub(super) fn apply(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
+        if self.changes_named_shard(command) {
+            self.apply_change(command)?;
+            self.update_replication();
+            self.update_operations(command);
+            return Ok(());
+        }
+
+        let nodes = self.nodes.clone();
+        let last_operation = self.operations.last_id;
         let applied = self.apply_change(command);
+        // Membership changes do not see the pending shards, whose members may now be wrong.
+        if self.nodes != nodes || self.operations.last_id != last_operation {
+            self.named.abandon_all();
+        }
         self.update_zones();
         self.update_replication();
         self.update_read_replicas();
         self.update_operations(command);
         applied
+    }
+
+    /// Returns whether `command` only creates or deletes a named shard. Applying such a command scans no
+    /// other groups, and changes nothing if the command is refused.
+    pub(super) fn changes_named_shard(&self, command: &MetaCommand) -> bool {
+        match command {
+            MetaCommand::Named(_) => true,
+            MetaCommand::RemoveGroup { id, .. } => self.named.reserves(*id),
+            _ => false,
+        }
     }
 
     /// Applies a command, without updating the derived parts of the state.
@@ -254,6 +282,7 @@ impl MetaState {
             MetaCommand::RemoveGroup { group, id } => self.remove_group(group, *id),
             MetaCommand::Zones(command) => self.apply_zones(command),
             MetaCommand::Operation(command) => self.apply_operation(command),
+            MetaCommand::Named(command) => self.apply_named(command),
         }
     }
 
@@ -487,6 +516,11 @@ impl MetaState {
             return Ok(());
         }
 
+        if self.named.has_set(group.family()) {
+            return Err(MetaRefusal::Invalid(format!(
+                "group {group} cannot be created, because the shards of its set are named"
+            )));
+        }
         if new.voters.is_empty() {
             return Err(MetaRefusal::Invalid(format!(
                 "group {group} has no voter; give it at least one node"
@@ -512,7 +546,7 @@ impl MetaState {
 
         let id = new.id.unwrap_or_else(|| self.next_group_id());
         let is_taken = self.groups.values().any(|group| group.id == id);
-        if is_taken || self.retired.contains(&id) {
+        if is_taken || self.retired.contains(&id) || self.named.reserves(id) {
             return Err(MetaRefusal::NumberTaken { group, id });
         }
         let record = GroupRecord {
@@ -547,14 +581,20 @@ impl MetaState {
         Ok(())
     }
 
-    fn remove_group(&mut self, name: &GroupName, id: u64) -> Result<(), MetaRefusal> {
+    pub(super) fn remove_group(&mut self, name: &GroupName, id: u64) -> Result<(), MetaRefusal> {
         if self.is_meta_group(name) {
             return Err(MetaRefusal::Meta {
                 group: name.clone(),
             });
         }
-        if group_with_id(&mut self.groups, name, id).is_some() {
-            self.groups.remove(name);
+        if group_with_id(&mut self.groups, name, id).is_none() {
+            return Ok(());
+        }
+        self.groups.remove(name);
+        if let Some(zones) = &mut self.zones {
+            zones.groups.remove(name);
+        }
+        if !self.named.unpublish(name, id) {
             self.retired.insert(id);
         }
         Ok(())
@@ -567,6 +607,7 @@ impl MetaState {
             .groups
             .values()
             .map(|group| group.id)
+            .filter(|&id| !self.named.reserves(id))
             .chain(self.retired.iter().copied());
         let highest = used.clone().max().unwrap_or(0);
         let next = highest.saturating_add(1);

@@ -12,6 +12,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::named::NamedState;
 use super::operations::Operations;
 use super::replication::Replication;
 use super::zones::Zones;
@@ -28,6 +29,7 @@ const HAS_REPLICATION: [u64; 2] = [u64::MAX - 3; 2];
 const HAS_PROTOCOL: [u64; 2] = [u64::MAX - 4; 2];
 const HAS_OPERATIONS: [u64; 2] = [u64::MAX - 5; 2];
 const HAS_READ_REPLICAS: [u64; 2] = [u64::MAX - 6; 2];
+const HAS_NAMED: [u64; 2] = [u64::MAX - 7; 2];
 
 /// The markers that are present at the end of `retired`.
 struct Markers {
@@ -38,12 +40,14 @@ struct Markers {
     has_protocol: bool,
     has_operations: bool,
     has_read_replicas: bool,
+    has_named: bool,
 }
 
 impl Markers {
     /// Splits `retired` into the group IDs and the markers that follow them.
     fn split(mut retired: &[u64]) -> (&[u64], Self) {
         // The markers are removed from the end, so the last one comes first.
+        let has_named = strip_marker(&mut retired, HAS_NAMED);
         let has_read_replicas = strip_marker(&mut retired, HAS_READ_REPLICAS);
         let has_operations = strip_marker(&mut retired, HAS_OPERATIONS);
         let has_protocol = strip_marker(&mut retired, HAS_PROTOCOL);
@@ -60,6 +64,7 @@ impl Markers {
             has_protocol,
             has_operations,
             has_read_replicas,
+            has_named,
         };
         (retired, markers)
     }
@@ -74,6 +79,7 @@ impl Markers {
             (HAS_PROTOCOL, self.has_protocol),
             (HAS_OPERATIONS, self.has_operations),
             (HAS_READ_REPLICAS, self.has_read_replicas),
+            (HAS_NAMED, self.has_named),
         ] {
             if is_present {
                 retired.extend(marker);
@@ -115,6 +121,8 @@ struct Written<'a> {
     operations: Option<&'a Operations>,
     #[serde(skip_serializing_if = "Option::is_none")]
     read_replicas: Option<&'a BTreeSet<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    named: Option<&'a NamedState>,
 }
 
 #[derive(Deserialize)]
@@ -130,6 +138,7 @@ struct Read {
     protocol: Option<u16>,
     operations: Option<Operations>,
     read_replicas: Option<BTreeSet<u64>>,
+    named: Option<NamedState>,
 }
 
 impl Serialize for MetaState {
@@ -142,6 +151,7 @@ impl Serialize for MetaState {
             has_protocol: self.protocol.is_some(),
             has_operations: self.operations.last_id > 0,
             has_read_replicas: !self.read_replicas.is_empty(),
+            has_named: self.named.is_used(),
         };
         let mut retired: Vec<u64> = self.retired.iter().copied().collect();
         markers.append_to(&mut retired);
@@ -158,6 +168,7 @@ impl Serialize for MetaState {
             protocol: self.protocol,
             operations: markers.has_operations.then_some(&self.operations),
             read_replicas: markers.has_read_replicas.then_some(&self.read_replicas),
+            named: markers.has_named.then_some(&self.named),
         };
         written.serialize(serializer)
     }
@@ -177,6 +188,7 @@ impl<'de> Deserialize<'de> for MetaState {
             "protocol",
             "operations",
             "read_replicas",
+            "named",
         ];
         let read = deserializer.deserialize_struct("MetaState", FIELDS, ReadVisitor)?;
         let (retired, markers) = Markers::split(&read.retired);
@@ -194,6 +206,7 @@ impl<'de> Deserialize<'de> for MetaState {
             protocol: read.protocol,
             operations: read.operations.unwrap_or_default(),
             read_replicas: read.read_replicas.unwrap_or_default(),
+            named: read.named.unwrap_or_default(),
         })
     }
 }
@@ -224,6 +237,7 @@ impl<'de> Visitor<'de> for ReadVisitor {
             protocol: None,
             operations: None,
             read_replicas: None,
+            named: None,
         };
 
         let (_, markers) = Markers::split(&read.retired);
@@ -244,6 +258,9 @@ impl<'de> Visitor<'de> for ReadVisitor {
         }
         if markers.has_read_replicas {
             read.read_replicas = next(&mut fields, "read_replicas")?;
+        }
+        if markers.has_named {
+            read.named = next(&mut fields, "named")?;
         }
         Ok(read)
     }

@@ -132,19 +132,23 @@ impl Zones {
         self.groups
             .retain(|name, _| state.groups.contains_key(name));
         for (name, record) in &state.groups {
-            let group = self
-                .groups
-                .entry(name.clone())
-                .or_insert_with(|| GroupZones {
-                    policy: self.policy.clone(),
-                    voters: record.voters.len(),
-                    standby: BTreeSet::new(),
-                });
+            let group = self.add_group(name, record);
             group.standby.retain(|node| record.learners.contains(node));
         }
         let is_removed = |node: &u64| state.standing(*node) == Some(NodeStanding::Removed);
         self.nodes.retain(|node, _| !is_removed(node));
         self.vacating.retain(|node| !is_removed(node));
+    }
+
+    /// Returns the settings of a group, after adding them if the group is new.
+    pub(super) fn add_group(&mut self, name: &GroupName, record: &GroupRecord) -> &mut GroupZones {
+        self.groups
+            .entry(name.clone())
+            .or_insert_with(|| GroupZones {
+                policy: self.policy.clone(),
+                voters: record.voters.len(),
+                standby: BTreeSet::new(),
+            })
     }
 
     /// Records that the application has chosen the role of `node` in a group. `was_voter` is whether

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use quicraft_transport::GroupId;
 
-pub(crate) use self::progress::{Declared, Phase, Progress, Subject};
+pub(crate) use self::progress::{Declared, NAMED_COUNT, Phase, Progress, Subject};
 use crate::node::local_groups::LocalGroups;
 use crate::requests::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::{GroupName, GroupRecord, MetaState, OperationError};
@@ -117,9 +117,11 @@ impl Directory {
         if let Some(state) = self.state() {
             names.extend(state.groups.keys().cloned());
         }
+        let state = self.state().unwrap_or_default();
         names
             .iter()
             .filter_map(|name| self.find(name).ok())
+            .filter(|client| !state.is_unpublished(client.id().get()))
             .collect()
     }
 

@@ -8,13 +8,16 @@ use quicraft_transport::internal::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::GroupName;
 use crate::data::error::{ClusterError, FactoryError};
 use crate::data::meta::{GroupRecord, Meta, MetaState, NodeStanding};
 use crate::group::{Restore, RestorePhase};
 use crate::node::local_groups::LocalGroups;
 use crate::node::watch::{FormationReport, FormationState};
 use crate::requests::forward::{AWAITS_MEMBERS, Access};
-use crate::{GroupName, ShardFamily};
+
+/// The number of groups with which a set of named shards is declared. No other family has it.
+pub(crate) const NAMED_COUNT: u32 = 0;
 
 /// Returns the reason why a local group is not ready, or `None` if it is ready.
 ///
@@ -68,7 +71,7 @@ pub(crate) enum Subject {
 /// [`GroupFactory`](crate::GroupFactory).
 pub(crate) trait Declared: Send + Sync {
     fn runs(&self, name: &GroupName) -> bool;
-    fn families(&self) -> Option<Vec<ShardFamily>>;
+    fn families(&self) -> Option<BTreeMap<String, u32>>;
     fn check(&self, state: &MetaState) -> Result<(), FactoryError>;
 }
 
@@ -122,11 +125,7 @@ impl Progress {
 
     /// Returns the number of groups in each family that the application declares, if it declares them.
     pub(crate) fn families(&self) -> Option<BTreeMap<String, u32>> {
-        let families = self.declared.families()?;
-        let counts = families
-            .iter()
-            .map(|family| (family.name().to_owned(), family.shards()));
-        Some(counts.collect())
+        self.declared.families()
     }
 
     /// Checks that the application can serve the cluster's groups.
@@ -170,6 +169,11 @@ impl Progress {
             None => problems.remove(&subject),
         };
         before.is_some()
+    }
+
+    /// Returns the problem that is recorded for `subject`.
+    pub(crate) fn problem(&self, subject: &Subject) -> Option<String> {
+        lock(&self.problems).get(subject).cloned()
     }
 
     /// Returns the error for a wait that began at `started` and has timed out.
@@ -282,7 +286,7 @@ impl Progress {
     /// Returns a `Pending` state for `subject`. The reason is the recorded problem,
     /// or the text `otherwise` if no problem is recorded.
     fn pending(&self, subject: &Subject, otherwise: &str) -> FormationState {
-        let known = lock(&self.problems).get(subject).cloned();
+        let known = self.problem(subject);
         FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
     }
 }

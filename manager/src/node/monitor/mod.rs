@@ -348,8 +348,14 @@ impl Monitor {
         let has_clients = |sample: &GroupSample| {
             !is_exempt(&sample.status.name) && !is_in_transit(cluster.as_deref(), self.me, sample)
         };
+        let is_unpublished = |id| {
+            cluster
+                .as_ref()
+                .is_some_and(|state| state.is_unpublished(id))
+        };
         let samples: Vec<_> = replicas
             .into_iter()
+            .filter(|replica| !is_unpublished(replica.id().get()))
             .map(|replica| replica.sample())
             .filter(|sample| sample.status.failure.is_some() || has_clients(sample))
             .filter(|sample| !sample.closing)

@@ -30,7 +30,7 @@ use std::fmt;
 use self::changes::Balance;
 pub(crate) use self::commands::assignments;
 use self::model::{Kind, Model};
-pub(crate) use self::new_groups::place;
+pub(crate) use self::new_groups::{place, place_named};
 use crate::GroupName;
 use crate::data::meta::{MetaState, NodeStanding};
 use crate::observation::compare::Doubt;

@@ -11,19 +11,48 @@ use crate::observation::peers::Disk;
 use crate::plan::rank::Rank;
 use crate::{GroupName, NewGroup};
 
+/// The number of named shards by which [`place_named`] judges the load of the nodes.
+const RECENT_SHARDS: u32 = 64;
+
 /// Describes a group for each of `names`. A group with a factor goes to that many nodes, which are
 /// fit, in different zones and lightly loaded, in that order of priority. Any other group goes to
 /// all members. The read replicas are learners of every group, whether they are up or not.
 ///
 /// Returns the nodes that are unavailable if a group would have no majority because of them.
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
-    let mut placer = Placer::new(inputs);
+    let mut placer = Placer::new(inputs, |_| true);
     names.iter().map(|name| placer.place(name)).collect()
+}
+
+/// Describes a named shard in `set`, like [`place`]. The node `founder`, if there is one, votes in the
+/// shard and bootstraps it. Otherwise the voters take turns, and `turn` says whose turn it is.
+///
+/// The load of a node is judged by the latest shards alone, so that the cost does not grow with their
+/// number. Rebalancing corrects the rest.
+pub(crate) fn place_named(
+    inputs: Inputs<'_>,
+    set: &GroupName,
+    founder: Option<u64>,
+    turn: usize,
+) -> Result<NewGroup, Vec<u64>> {
+    let named = &inputs.state.named;
+    let oldest = named.last_number().saturating_sub(RECENT_SHARDS);
+    let is_recent = |name: &GroupName| name.shard() > Some(oldest) && name.family() == set.family();
+    let mut placer = Placer::new(inputs, is_recent);
+    placer.founder = founder;
+    placer.turn = turn;
+    for shard in named.pending().values() {
+        for (node, held) in placer.model.nodes.iter().zip(&mut placer.held) {
+            *held += usize::from(shard.record.voters.contains(&node.id));
+        }
+    }
+    placer.place(set)
 }
 
 /// The cost of making a node a voter of a new group. The fields are compared from the first to the last.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
+    is_not_founder: bool,
     is_unavailable: bool,
     may_not_receive: bool,
     is_drained: bool,
@@ -42,16 +71,23 @@ struct Placer<'a> {
     held: Vec<usize>,
     /// The number of new groups that each node bootstraps.
     led: Vec<usize>,
+    /// The node that must bootstrap every new group, if there is one.
+    founder: Option<u64>,
+    /// Rotates the order in which equally suitable voters are chosen to bootstrap.
+    turn: usize,
 }
 
 impl<'a> Placer<'a> {
-    fn new(inputs: Inputs<'a>) -> Self {
-        let model = Model::new(inputs, |_| true);
+    /// Creates a placer that counts the groups that `is_included` selects.
+    fn new(inputs: Inputs<'a>, is_included: impl Fn(&GroupName) -> bool) -> Self {
+        let model = Model::new(inputs, is_included);
         Self {
             state: inputs.state,
             learners: inputs.state.learners_of_new_groups(),
             held: vec![0; model.nodes.len()],
             led: vec![0; model.nodes.len()],
+            founder: None,
+            turn: 0,
             model,
         }
     }
@@ -70,7 +106,15 @@ impl<'a> Placer<'a> {
             .iter()
             .copied()
             .filter(|&voter| self.is_available(self.id(voter)))
-            .min_by_key(|&voter| (self.rank(name, voter).ability(), self.led[voter], voter));
+            .filter(|&voter| self.founder.is_none_or(|founder| founder == self.id(voter)))
+            .min_by_key(|&voter| {
+                let place_in_turn = (voter + self.turn) % self.led.len();
+                (
+                    self.rank(name, voter).ability(),
+                    self.led[voter],
+                    place_in_turn,
+                )
+            });
 
         match founder {
             Some(founder) if can_commit => {
@@ -117,6 +161,7 @@ impl<'a> Placer<'a> {
             .filter(|&&voter| nodes[voter].zone == nodes[node].zone)
             .count();
         Cost {
+            is_not_founder: self.founder != Some(id),
             is_unavailable: !self.is_available(id),
             may_not_receive: !self.model.table.may_receive(id),
             is_drained: self.rank(name, node).is_drained,

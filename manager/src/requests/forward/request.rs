@@ -200,6 +200,13 @@ impl GroupClient {
         self.decode(served)
     }
 
+    /// Waits until a majority has confirmed the group's leader, like a read of any type of group.
+    pub(crate) async fn confirm(&self, deadline: Instant) -> Result<(), RequestError> {
+        let body = policy_body(&ReadPolicy::ReadIndex);
+        let question = Question::encoded(method::READ_POINT, body, deadline, ALWAYS_MEASURED);
+        self.ask(&self.origin.reads, question).await.map(drop)
+    }
+
     /// Makes `leader` send the commits that it is holding back, as it does for a lease read. If the
     /// request is lost, the commits still arrive after their usual delay.
     pub(crate) fn expedite_commits(&self, leader: u64) {

@@ -282,7 +282,7 @@ impl MetaState {
     }
 
     /// Returns whether `group` has no replication factor, and yet leaves out a member.
-    fn omits_member(&self, group: &NewGroup) -> bool {
+    pub(in crate::data::meta) fn omits_member(&self, group: &NewGroup) -> bool {
         let is_omitted = |node: &u64| !group.voters.contains(node) && self.joins_new_groups(*node);
         self.replication_factor(&group.name).is_none() && self.nodes.keys().any(is_omitted)
     }
@@ -313,9 +313,9 @@ impl MetaState {
         for (id, outcome) in ended {
             self.operations.close(id, outcome);
         }
-        self.operations
-            .repaired
-            .retain(|id, _| !self.retired.contains(id));
+        let mut repaired = std::mem::take(&mut self.operations.repaired);
+        repaired.retain(|&id, _| !self.is_deleted(id));
+        self.operations.repaired = repaired;
     }
 
     fn outcome_of(&self, operation: &Operation, latest: &MetaCommand) -> Option<Outcome> {

@@ -1,0 +1,325 @@
+//! Creates a named shard on behalf of a caller on this node.
+//!
+//! An attempt that fails leaves only a pending shard, which is abandoned. A node that dies halfway
+//! therefore blocks no name, and the next attempt can choose other members.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quicraft_transport::GroupId;
+use quicraft_transport::internal::limits::WAIT_MAX;
+use quicraft_transport::internal::{chance, lock};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster::Cluster;
+use crate::cluster::evidence::check_creation;
+use crate::cluster::settings::factors;
+use crate::data::config::RETRY_MAX;
+use crate::data::meta::named::{Attempt, NAMED_SINCE, NamedCommand, check_name, named_number};
+use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup};
+use crate::node::directory::Subject;
+use crate::plan::voters::{Inputs, place_named};
+use crate::{ClusterError, FactoryError, GroupName, NodeRecord};
+
+/// The number of shards that a node creates concurrently. Further callers wait for their turn.
+const CONCURRENT_MAX: usize = 32;
+
+/// How long the first attempt waits for its bootstrap node. Each further attempt waits twice as long,
+/// so that one succeeds however slow the disks and the network are.
+const FIRST_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Stores the first state of a new group on this node, before the group is opened. It receives the
+/// group's ID and its voters, and may be called again for another attempt.
+pub type Seed = Arc<
+    dyn Fn(GroupId, Vec<NodeRecord>) -> BoxFuture<'static, Result<(), FactoryError>> + Send + Sync,
+>;
+
+/// The result of creating a named shard.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Creation {
+    /// The group that has the name.
+    pub group: GroupName,
+    /// Whether this call has created the group.
+    pub is_new: bool,
+}
+
+/// The attempts that are in progress on this node.
+pub(in crate::cluster) struct Attempts {
+    permits: Semaphore,
+    /// The seed of each attempt, by its token.
+    seeds: Mutex<HashMap<u64, Option<Seed>>>,
+}
+
+impl Attempts {
+    pub(in crate::cluster) fn new() -> Self {
+        Self {
+            permits: Semaphore::new(CONCURRENT_MAX),
+            seeds: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_running(&self, attempt: Attempt) -> bool {
+        lock(&self.seeds).contains_key(&attempt.token)
+    }
+
+    /// Returns the seed and the voters of the group `id`, if that is a pending shard that this node
+    /// creates from a seed.
+    pub(in crate::cluster) fn seed<'a>(
+        &self,
+        state: &'a MetaState,
+        id: u64,
+    ) -> Option<(Seed, &'a BTreeSet<u64>)> {
+        let shard = state.named.pending().get(&named_number(id)?)?;
+        let seed = lock(&self.seeds).get(&shard.attempt.token)?.clone()?;
+        Some((seed, &shard.record.voters))
+    }
+}
+
+/// Keeps an attempt in progress until it is dropped.
+struct Running<'a> {
+    attempts: &'a Attempts,
+    attempt: Attempt,
+    /// The number of this node's attempts that were already in progress.
+    earlier: usize,
+}
+
+impl<'a> Running<'a> {
+    fn start(cluster: &'a Cluster, seed: Option<Seed>) -> Self {
+        let attempt = Attempt {
+            creator: cluster.me(),
+            token: chance::random(),
+        };
+        let mut seeds = lock(&cluster.attempts.seeds);
+        let earlier = seeds.len();
+        seeds.insert(attempt.token, seed);
+        Self {
+            attempts: &cluster.attempts,
+            attempt,
+            earlier,
+        }
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        lock(&self.attempts.seeds).remove(&self.attempt.token);
+    }
+}
+
+/// The reason why an attempt has failed, although a later one may succeed.
+#[derive(Debug, thiserror::Error)]
+enum Setback {
+    #[error("this node is busy with other new shards; try again")]
+    Busy,
+    #[error(
+        "the cluster has not switched to protocol version {NAMED_SINCE}; upgrade all nodes, and run \
+         `quicraft upgrade activate`"
+    )]
+    OldProtocol,
+    #[error("it would have no majority without the nodes {0:?}; start or remove those nodes")]
+    NoMajority(Vec<u64>),
+    #[error("the cluster's members have changed in the meantime; try again")]
+    Outdated,
+    #[error("node {0} has not bootstrapped it in time; check `quicraft status`, and try again")]
+    NotFounded(u64),
+}
+
+/// Creates the shard `name` in `set`, unless it exists. A shard with a `seed` may take longer than
+/// until `deadline`, for as long as a majority of its voters is receiving the state.
+pub(crate) fn create(
+    cluster: &Arc<Cluster>,
+    set: GroupName,
+    name: &str,
+    seed: Option<Seed>,
+    deadline: Instant,
+) -> BoxFuture<'static, Result<Creation, ClusterError>> {
+    if let Err(refusal) = check_name(name) {
+        return Box::pin(std::future::ready(Err(refusal.into())));
+    }
+    let creator = Creator {
+        cluster: Arc::clone(cluster),
+        set,
+        name: name.to_owned(),
+        seed,
+        deadline,
+    };
+    // Use a task, so that a caller that stops polling does not keep its permit.
+    let (mut sender, receiver) = oneshot::channel();
+    cluster.spawn(async move {
+        tokio::select! {
+            biased;
+            () = sender.closed() => {}
+            result = Box::pin(creator.run()) => drop(sender.send(result)),
+        }
+    });
+    Box::pin(async move { receiver.await.unwrap_or(Err(ClusterError::ShuttingDown)) })
+}
+
+struct Creator {
+    cluster: Arc<Cluster>,
+    set: GroupName,
+    name: String,
+    seed: Option<Seed>,
+    deadline: Instant,
+}
+
+impl Creator {
+    async fn run(&self) -> Result<Creation, ClusterError> {
+        let cluster = &self.cluster;
+        drop(cluster.current_state(self.deadline).await?);
+        if let Some(existing) = self.outcome(None) {
+            return Ok(existing);
+        }
+        let Ok(_permit) = timeout_at(self.deadline, cluster.attempts.permits.acquire()).await
+        else {
+            return Err(self.not_created(Setback::Busy));
+        };
+        self.prepare_set().await?;
+
+        let mut patience = FIRST_PATIENCE;
+        loop {
+            let setback = match self.attempt(patience).await? {
+                Ok(creation) => return Ok(creation),
+                Err(setback) => setback,
+            };
+            if matches!(setback, Setback::NotFounded(_)) {
+                patience = WAIT_MAX.min(patience * 2);
+            }
+            if Instant::now() + RETRY_MAX >= self.deadline {
+                return Err(self.not_created(setback));
+            }
+            cluster.pause().await;
+        }
+    }
+
+    /// Checks that the cluster can have shards in the set, and records the set's replication factor.
+    async fn prepare_set(&self) -> Result<(), ClusterError> {
+        let cluster = &self.cluster;
+        let set = self.set.family();
+        if cluster.meta.state().named.has_set(set) {
+            return Ok(());
+        }
+        // The cluster may be about to switch by itself.
+        let has_switched = |state: &MetaState| state.protocol >= Some(NAMED_SINCE);
+        let switched = cluster.wait_until(self.deadline, has_switched).await;
+        if switched.map(drop).is_none() {
+            return Err(self.not_created(Setback::OldProtocol));
+        }
+        if cluster.spec.replication.contains_key(set) {
+            factors::declare(cluster).await?;
+        }
+        check_creation(cluster, set, None, self.deadline).await
+    }
+
+    /// Creates a pending shard, waits until it is bootstrapped, and publishes it.
+    async fn attempt(&self, patience: Duration) -> Result<Result<Creation, Setback>, ClusterError> {
+        let cluster = &self.cluster;
+        if let Some(existing) = self.outcome(None) {
+            return Ok(Ok(existing));
+        }
+        let running = Running::start(cluster, self.seed.clone());
+        let attempt = running.attempt;
+        let group = match self.choose_members(running.earlier)? {
+            Ok(group) => group,
+            Err(setback) => return Ok(Err(setback)),
+        };
+        let begin = MetaCommand::Named(NamedCommand::Begin { group, attempt });
+        cluster.record_and_apply(begin, self.deadline).await?;
+        let Some(number) = cluster.meta.state().named.number_of(attempt) else {
+            return Ok(Err(Setback::Outdated));
+        };
+
+        let until = match self.seed {
+            Some(_) => Instant::now() + WAIT_MAX,
+            None => self.deadline.min(Instant::now() + patience),
+        };
+        if let Err(setback) = self.await_bootstrap(number, until).await? {
+            return Ok(Err(setback));
+        }
+
+        let name = self.name.clone();
+        let publish = MetaCommand::Named(NamedCommand::Publish { number, name });
+        let deadline = self.deadline.max(cluster.ask_deadline());
+        cluster.record_and_apply(publish, deadline).await?;
+        Ok(self.outcome(Some(number)).ok_or(Setback::Outdated))
+    }
+
+    fn choose_members(&self, earlier: usize) -> Result<Result<NewGroup, Setback>, ClusterError> {
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
+        let table = cluster.peers().table();
+        // Only this node has the seed.
+        let founder = self.seed.is_some().then(|| cluster.me());
+        if founder.is_some_and(|me| !state.joins_new_groups(me)) {
+            return Err(ClusterError::Refused(MetaRefusal::Invalid(format!(
+                "node {} cannot create a shard from a state, because it may not vote in new \
+                 shards; use a node that is no read replica and is not being removed",
+                cluster.me()
+            ))));
+        }
+        let turn = state.named.last_number() as usize + earlier;
+        let placed = place_named(Inputs::new(&state, &table), &self.set, founder, turn);
+        Ok(placed.map_err(Setback::NoMajority))
+    }
+
+    /// Waits until the pending shard `number` can commit, or has no prospect of that.
+    async fn await_bootstrap(
+        &self,
+        number: u32,
+        until: Instant,
+    ) -> Result<Result<(), Setback>, ClusterError> {
+        let cluster = &self.cluster;
+        let has_ended = |state: &MetaState| {
+            let shard = state.named.pending().get(&number);
+            shard.is_none_or(|shard| shard.record.founded)
+        };
+        loop {
+            let next_check = until.min(Instant::now() + RETRY_MAX);
+            drop(cluster.wait_until(next_check, has_ended).await);
+            let Some(shard) = cluster.meta.state().named.pending().get(&number).cloned() else {
+                return Ok(Err(Setback::Outdated));
+            };
+            let record = &shard.record;
+            if record.founded {
+                return Ok(Ok(()));
+            }
+
+            // Another attempt would fail in the same way.
+            if cluster.peers().has_failed_to_open(record.id) {
+                let problem = cluster
+                    .progress
+                    .problem(&Subject::Group(shard.group.clone()));
+                if let Some(reason) = problem {
+                    return Err(cluster.factory_error(&shard.group, reason));
+                }
+            }
+            let table = cluster.peers().table();
+            let verdict = table.verdict(record.id, record.voters.iter().copied());
+            if !verdict.can_commit() || !table.is_up(record.founder) || Instant::now() >= until {
+                return Ok(Err(Setback::NotFounded(record.founder)));
+            }
+        }
+    }
+
+    /// Returns the shard that has the name now. `own` is the number that this call has published.
+    fn outcome(&self, own: Option<u32>) -> Option<Creation> {
+        let state = self.cluster.meta.state();
+        let group = state.named_shard(self.set.family(), &self.name)?;
+        Some(Creation {
+            is_new: group.shard() == own,
+            group,
+        })
+    }
+
+    fn not_created(&self, setback: Setback) -> ClusterError {
+        ClusterError::NotCreated {
+            node: self.cluster.me(),
+            set: self.set.family().to_owned(),
+            reason: setback.to_string(),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Opens and bootstraps the pending shards of this node, and abandons those that nobody waits for.
+//!
+//! The placement opens all other groups, and deletes abandoned shards like any other deleted group.
+//! It scans all groups, so it pauses for too long to open a shard that a caller is waiting for.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quicraft_transport::internal::chance;
+use quicraft_transport::internal::connection_state::Backoff;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::cluster::Cluster;
+use crate::cluster::replicas::Replicas;
+use crate::cluster::replicas::group_bootstrap::{initialize, registered};
+use crate::data::config::{ASK_TIMEOUT, RETRY_MIN};
+use crate::data::meta::MetaCommand;
+use crate::data::meta::named::{NamedCommand, PendingShard};
+use crate::group::{GroupAction, GroupOperations};
+
+/// Does this node's work for the pending shards, until the cluster stops.
+pub(in crate::cluster) async fn follow_pending(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
+    let cluster = &*cluster;
+    let mut changes = cluster.meta.changes();
+    drop(
+        changes
+            .wait_for(|state| !state.named.pending().is_empty())
+            .await,
+    );
+    // Skip the states that a restart replays. Their pending shards may have clients by now, or have
+    // been deleted.
+    while cluster.current_state(cluster.ask_deadline()).await.is_err() {
+        cluster.pause().await;
+    }
+
+    let mut openings = replicas.watch_opening();
+    let mut steps = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
+    while cluster.progress.is_running() {
+        let pending = changes.borrow_and_update().named.pending().clone();
+        openings.mark_unchanged();
+
+        let mut closed = Vec::new();
+        for (&number, shard) in &pending {
+            let step = match next_step(cluster, number, shard) {
+                Step::Wait => continue,
+                Step::Open => {
+                    closed.push((shard.record.id, shard.group.clone()));
+                    continue;
+                }
+                Step::Record(step) => step,
+            };
+            if busy.insert(number) {
+                steps.push(async move {
+                    step.await;
+                    number
+                });
+            }
+        }
+        if !closed.is_empty() {
+            replicas.open(closed).await;
+        }
+
+        tokio::select! {
+            biased;
+            Some(number) = steps.next() => {
+                busy.remove(&number);
+            }
+            _ = changes.changed() => {}
+            _ = openings.changed(), if !pending.is_empty() => {}
+            // A creator may give up or fail without a change of the state.
+            () = sleep(cluster.config().watch_interval), if !pending.is_empty() => {}
+        }
+    }
+}
+
+/// This node's next step for a pending shard.
+enum Step<'a> {
+    Wait,
+    Open,
+    /// Work that ends with a command to the meta group.
+    Record(BoxFuture<'a, ()>),
+}
+
+fn next_step<'a>(cluster: &'a Cluster, number: u32, shard: &PendingShard) -> Step<'a> {
+    let me = cluster.me();
+    if is_unattended(cluster, shard) {
+        return Step::Record(Box::pin(record(cluster, NamedCommand::Abandon { number })));
+    }
+    let is_declared = !cluster
+        .progress
+        .is_unused(&cluster.meta.state(), &shard.group);
+    if shard.record.role(me).is_none() || !is_declared {
+        return Step::Wait;
+    }
+    match cluster.local.operations(&shard.group) {
+        Err(_) => Step::Open,
+        Ok(_) if shard.record.founded || shard.record.founder != me => Step::Wait,
+        Ok(group) => {
+            let shard = shard.clone();
+            Step::Record(Box::pin(async move {
+                if bootstrap(cluster, &group, &shard).await {
+                    record(cluster, NamedCommand::Founded { number }).await;
+                } else {
+                    cluster.pause().await;
+                }
+            }))
+        }
+    }
+}
+
+/// Returns whether this node should abandon `shard`. If that is wrong, the creator only has to begin
+/// again.
+fn is_unattended(cluster: &Cluster, shard: &PendingShard) -> bool {
+    let creator = shard.attempt.creator;
+    if creator == cluster.me() {
+        return !cluster.attempts.is_running(shard.attempt);
+    }
+    let leads_meta = cluster.group().and_then(|meta| meta.leader()) == Some(cluster.me());
+    leads_meta && !cluster.peers().table().seen_by_peers().is_up(creator)
+}
+
+/// Records `command`, or pauses so that the next try does not follow immediately.
+async fn record(cluster: &Cluster, command: NamedCommand) {
+    let command = MetaCommand::Named(command);
+    let recorded = cluster.record_and_apply(command, cluster.ask_deadline());
+    if recorded.await.is_err() {
+        cluster.pause().await;
+    }
+}
+
+/// Bootstraps a pending shard, and returns whether a majority of its voters has its first entries.
+/// From then on, the shard no longer depends on this node.
+async fn bootstrap(
+    cluster: &Cluster,
+    group: &Arc<dyn GroupOperations>,
+    shard: &PendingShard,
+) -> bool {
+    let state = cluster.meta.state();
+    let voters = registered(&state, &shard.record.voters);
+    let learners = registered(&state, &shard.record.learners);
+    drop(state);
+    // Alone, this node would acknowledge writes that no other disk has.
+    let needs_a_voter = voters.len() == 1 && shard.record.voters.len() > 1;
+    if needs_a_voter || cluster.progress.is_behind() {
+        return false;
+    }
+
+    let until = Instant::now() + ASK_TIMEOUT;
+    let initialized = initialize(cluster, group, voters, learners);
+    let (initialized, ()) = join(initialized, campaign(group, until)).await;
+    let Ok(hosted) = cluster.local.hosted(&shard.group) else {
+        return false;
+    };
+    initialized.is_ok() && hosted.client.confirm(cluster.ask_deadline()).await.is_ok()
+}
+
+/// Starts elections until the group has a leader. The first election fails if the other voters are
+/// still opening the group, and adaptive timing would repeat it only after the next probe.
+async fn campaign(group: &Arc<dyn GroupOperations>, until: Instant) {
+    let mut backoff = Backoff::new(RETRY_MIN, ASK_TIMEOUT);
+    let mut moves = group.moves();
+    let elected =
+        async { while group.status().leader.is_none() && moves.next().await.is_some() {} };
+    let elections = async {
+        let mut next = Instant::now() + backoff.next_wait(chance::random());
+        while next < until {
+            sleep_until(next).await;
+            next += backoff.next_wait(chance::random());
+            drop(group.act(GroupAction::Elect, next).await);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = elected => {}
+        () = elections => {}
+    }
+}
