@@ -32,7 +32,8 @@ pub enum ErrorKind {
     /// propose it again, it may be applied twice, even if a read has just shown that it is missing.
     /// Only a [`Proposal`](crate::Proposal) can safely be sent again.
     ///
-    /// After every other kind of error, a command has not been applied and never will be.
+    /// After every other kind of error, a command has no effect on any shard that still exists, and never
+    /// will have.
     OutcomeUnknown,
     /// The request cannot be served now, for example because a majority of the nodes is down or a
     /// disk is full. It is safe to try again.
@@ -53,6 +54,12 @@ pub enum ErrorKind {
     /// The shard has applied a different command with the same
     /// [request ID](crate::Shard::propose_once). See [`Error::first_response`].
     RequestIdReused,
+    /// The [named shard](crate::NamedShards) has been deleted. A command may have been applied before
+    /// that. Look the name up again to find out whether it has a new shard.
+    ShardDeleted,
+    /// A shard cannot be [created from a state](crate::NamedShards::create_from), because its name is
+    /// taken.
+    ShardExists,
 }
 
 /// An error from a node or a shard.
@@ -214,7 +221,7 @@ pub(crate) enum Problem {
     },
     #[error("the name {name:?} is already in use; give each set of shards its own name")]
     NameTaken { name: String },
-    #[error("this node has no shards named {name:?}; declare them with shards() on its builder")]
+    #[error("this node has no shards named {name:?}; declare them on its builder")]
     Undeclared { name: String },
     #[error("the shards {name:?} hold a {declared}, not a {requested}")]
     OtherType {
@@ -231,6 +238,24 @@ pub(crate) enum Problem {
         declared: u32,
         actual: u32,
     },
+    #[error("the shards {name:?} are named; call named_shards(), and create each by its name")]
+    NotNumbered { name: String },
+    #[error("the shards {name:?} are numbered; call shards()")]
+    NotNamed { name: String },
+    #[error(
+        "the cluster and this node disagree on whether the shards {name:?} are named or numbered; \
+         that cannot change, so declare them as before, or choose another name for the new set"
+    )]
+    OtherKind { name: String },
+    #[error("shard {shard} has been deleted")]
+    ShardDeleted { shard: GroupName },
+    #[error("shard {shard} already has this name; delete it first, or choose another name")]
+    ShardExists { shard: GroupName },
+    #[error(
+        "node {node} cannot create a shard from a state, because the cluster has not switched to \
+         release {release} yet; try again once active_release has reached it"
+    )]
+    ReleaseNotActive { node: u64, release: u64 },
     #[error("shard {shard} is not available after {waited:.1?}, because {reason}")]
     NotOpen {
         shard: GroupName,
@@ -345,10 +370,14 @@ impl From<Problem> for Error {
             | Problem::Unused { .. }
             | Problem::NoQueries { .. }
             | Problem::OtherType { .. }
+            | Problem::NotNumbered { .. }
+            | Problem::NotNamed { .. }
+            | Problem::OtherKind { .. }
             | Problem::OtherCount { .. } => ErrorKind::Config,
             Problem::NotOpen { .. }
             | Problem::TooManyIds { .. }
             | Problem::Overdue { .. }
+            | Problem::ReleaseNotActive { .. }
             | Problem::TooManyWaiters { .. }
             | Problem::Behind { .. } => ErrorKind::Unavailable,
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
@@ -362,6 +391,8 @@ impl From<Problem> for Error {
             | Problem::SessionExpired { .. }
             | Problem::StillUnknown { .. } => ErrorKind::OutcomeUnknown,
             Problem::RequestIdReused { .. } => ErrorKind::RequestIdReused,
+            Problem::ShardDeleted { .. } => ErrorKind::ShardDeleted,
+            Problem::ShardExists { .. } => ErrorKind::ShardExists,
             Problem::NoReplica { .. } => ErrorKind::NoReplica,
             Problem::Stopped { .. } => ErrorKind::Stopped,
             Problem::Io { .. } => ErrorKind::Storage,

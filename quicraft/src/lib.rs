@@ -60,6 +60,7 @@
 //! | [`Context`], [`StateMachine::next_timer`] | Use the time, random numbers and timers in a state machine. |
 //! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
 //! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
+//! | [`NamedShards`] | Create and delete shards by name, such as one for each tenant. |
 //! | [`Shard::wait_for`], [`Shard::read_local`] | Wait for a change, or read without a majority. |
 //! | [`NodeBuilder::replicas`], [`Queryable`] | Keep each shard on only some nodes, and read it from any node. |
 //! | [`Shard::while_leading`] | Run a task on one node at a time. |
@@ -106,7 +107,7 @@ pub use quicraft_manager::{
 };
 pub use quicraft_storage::Digest;
 pub use quicraft_transport::{TransportConfig, TransportHandle};
-pub use shard::{Proposal, Shard, Shards};
+pub use shard::{NamedShards, Proposal, Shard, ShardEvent, ShardEvents, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {
     quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::{Node, NodeBuilder, Shared};
-use crate::{Error, Shards, StreamingStateMachine};
+use crate::{Error, NamedShards, Shards, StreamingStateMachine};
 
 /// # Starting, using and stopping a node
 impl Node {
@@ -21,12 +21,31 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if there are no such shards, or if they hold another type.
+    /// Returns an error if there are no such shards, or if they hold another type or are named.
     pub fn shards<S: StreamingStateMachine>(&self, name: &str) -> Result<Shards<S>, Error> {
         let family = self.host().families.get(name)?;
         family.check_type::<S>()?;
         let node: Arc<Shared> = Arc::clone(&self.0);
-        Ok(Shards::new(node, Arc::clone(family)))
+        let keys = Arc::clone(family.keys()?);
+        Ok(Shards::new(node, Arc::clone(family), keys))
+    }
+
+    /// Returns the set of named shards that was [declared](NodeBuilder::named_shards) as `set`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such set, or if its shards hold another type or are numbered.
+    pub fn named_shards<S: StreamingStateMachine>(
+        &self,
+        set: &str,
+    ) -> Result<NamedShards<S>, Error> {
+        let family = self.host().families.get(set)?;
+        family.check_type::<S>()?;
+        if !family.is_named() {
+            return Err(family.other_kind());
+        }
+        let node: Arc<Shared> = Arc::clone(&self.0);
+        Ok(NamedShards::new(node, Arc::clone(family)))
     }
 
     /// Waits until this node is a member of its cluster and every shard has a leader. A new cluster

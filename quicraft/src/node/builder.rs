@@ -134,7 +134,7 @@ impl NodeBuilder {
     pub fn shards<S: StreamingStateMachine>(mut self, name: &str, count: u32) -> Self {
         let constructor = Constructor::of::<S>();
         self.shards
-            .push(Declaration::new::<S>(name, count, constructor));
+            .push(Declaration::new::<S>(name, Some(count), constructor));
         self
     }
 
@@ -151,7 +151,30 @@ impl NodeBuilder {
     ) -> Self {
         let constructor = Constructor::durable::<S>(settings);
         self.shards
-            .push(Declaration::new::<S>(name, count, constructor));
+            .push(Declaration::new::<S>(name, Some(count), constructor));
+        self
+    }
+
+    /// Declares a `set` of shards that each hold a state of the type `S`, and that the application
+    /// [creates and deletes by name](crate::NamedShards) while the cluster runs. The set begins empty,
+    /// so a later release can declare one without a further step.
+    pub fn named_shards<S: StreamingStateMachine>(mut self, set: &str) -> Self {
+        let constructor = Constructor::of::<S>();
+        self.shards
+            .push(Declaration::new::<S>(set, None, constructor));
+        self
+    }
+
+    /// Declares shards like [`named_shards`](Self::named_shards), for a state like that of
+    /// [`durable_shards`](Self::durable_shards).
+    pub fn durable_named_shards<S: DurableStateMachine>(
+        mut self,
+        set: &str,
+        settings: S::Settings,
+    ) -> Self {
+        let constructor = Constructor::durable::<S>(settings);
+        self.shards
+            .push(Declaration::new::<S>(set, None, constructor));
         self
     }
 

@@ -51,7 +51,7 @@ pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
 pub use self::start::Simulation;
 pub use self::topology::{Member, Topology};
-use crate::shard::{Host, Managed, Owner, serve_newer_nodes};
+use crate::shard::{Host, Managed, Owner, release_deleted, serve_newer_nodes};
 
 /// The timeout of a change to the cluster. Adding a node copies all data to it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -62,6 +62,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// | --- | --- |
 /// | Start a node | [`Node::builder`], then [`NodeBuilder::start`] |
 /// | Find the shard of a key | [`Node::shards`], then [`Shards::for_key`](crate::Shards::for_key) |
+/// | Create, find and delete a shard by name | [`Node::named_shards`] |
 /// | Change the state | [`Shard::propose`](crate::Shard::propose) |
 /// | Query the state from any node | [`Shard::query`](crate::Shard::query) |
 /// | Read the state on a node with a replica | [`Shard::read`](crate::Shard::read) |
@@ -150,6 +151,7 @@ impl Node {
             Arc::clone(host),
             self.transport().clone(),
         ));
+        lifecycle.spawn(release_deleted(Arc::clone(host)));
         lifecycle.spawn(shard_sets::warn_of_undeclared(Arc::clone(host)));
     }
 

@@ -145,7 +145,8 @@ impl Node {
 }
 
 /// Responds with the error's text. The status is 400 if the request was
-/// [rejected](ErrorKind::Rejected), 422 if it has [reused an ID](ErrorKind::RequestIdReused), and 504
+/// [rejected](ErrorKind::Rejected), 422 if it has [reused an ID](ErrorKind::RequestIdReused), 410 if
+/// the shard has been [deleted](ErrorKind::ShardDeleted), 409 if it [exists](ErrorKind::ShardExists), and 504
 /// if its [outcome is unknown](ErrorKind::OutcomeUnknown). Otherwise it is 503, and the client can
 /// safely try another node.
 impl IntoResponse for Error {
@@ -153,6 +154,8 @@ impl IntoResponse for Error {
         let status = match self.kind() {
             ErrorKind::Rejected => StatusCode::BAD_REQUEST,
             ErrorKind::RequestIdReused => StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorKind::ShardDeleted => StatusCode::GONE,
+            ErrorKind::ShardExists => StatusCode::CONFLICT,
             ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

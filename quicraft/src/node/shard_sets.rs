@@ -50,10 +50,11 @@ impl Node {
 
 pub(super) async fn create(host: &Host, manager: &RaftManager, name: &str) -> Result<(), Error> {
     let family = host.families.get(name)?;
+    let keys = family.keys()?;
     let deadline = change_options().deadline;
     let cluster = manager.current_cluster_state(deadline).await?;
     family.check_count(&cluster)?;
-    Ok(manager.create_family(&family.keys, deadline).await?)
+    Ok(manager.create_family(keys, deadline).await?)
 }
 
 pub(super) async fn retire(host: &Host, manager: &RaftManager, name: &str) -> Result<usize, Error> {

@@ -1,11 +1,14 @@
-//! The named sets of shards that the application has declared.
+//! The sets of shards that the application has declared, and the slots of their shards.
 
 use std::any::{TypeId, type_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::iter::successors;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex};
 
 use quicraft_manager::{GroupName, MetaState, ShardFamily};
+use quicraft_transport::internal::lock;
 
 use super::application::{Constructor, Kind};
 use super::queries::Responder;
@@ -31,13 +34,18 @@ impl fmt::Debug for StateType {
 #[derive(Clone, Debug)]
 pub(crate) struct Declaration {
     name: String,
-    count: u32,
+    /// The number of shards, or `None` for named shards.
+    count: Option<u32>,
     state: StateType,
     constructor: Constructor,
 }
 
 impl Declaration {
-    pub(crate) fn new<S: 'static>(name: &str, count: u32, constructor: Constructor) -> Self {
+    pub(crate) fn new<S: 'static>(
+        name: &str,
+        count: Option<u32>,
+        constructor: Constructor,
+    ) -> Self {
         Self {
             name: name.to_owned(),
             count,
@@ -50,22 +58,31 @@ impl Declaration {
     }
 }
 
-/// One named set of shards.
+/// One set of shards.
 #[derive(Debug)]
 pub(crate) struct Family {
-    pub(crate) keys: ShardFamily,
+    pub(crate) name: String,
+    /// The mapping of keys to shards, or `None` if the shards are named.
+    keys: Option<Arc<ShardFamily>>,
     pub(crate) constructor: Constructor,
     pub(super) responder: Option<Responder>,
-    /// The shards, in the order of their numbers.
-    pub(crate) slots: Vec<Arc<Slot>>,
+    /// The numbered shards, in the order of their numbers.
+    pub(super) numbered: Vec<Arc<Slot>>,
+    /// The named shards that have a replica or have had a handle on this node, by number.
+    named: Mutex<BTreeMap<u32, Arc<Slot>>>,
     state: StateType,
 }
 
 impl Family {
     fn new(declaration: &Declaration, responders: &[Responder]) -> Result<Self, Error> {
-        let keys = ShardFamily::new(&declaration.name, declaration.count)?;
+        // A family of any size validates the name.
+        let keys = ShardFamily::new(&declaration.name, declaration.count.unwrap_or(1))?;
+        let keys = declaration.count.map(|_| Arc::new(keys));
+        let groups = keys.iter().flat_map(|keys| keys.groups());
         Ok(Self {
-            slots: keys.groups().map(Slot::new).map(Arc::new).collect(),
+            name: declaration.name.clone(),
+            numbered: groups.map(Slot::new).map(Arc::new).collect(),
+            named: Mutex::default(),
             keys,
             constructor: declaration.constructor.clone(),
             responder: responders
@@ -76,14 +93,82 @@ impl Family {
         })
     }
 
-    pub(crate) fn slot(&self, name: &GroupName) -> Option<&Arc<Slot>> {
-        let slot = self.slots.get(name.shard()? as usize)?;
-        debug_assert_eq!(
-            slot.name.shard(),
-            name.shard(),
-            "the slots are out of order"
-        );
-        Some(slot)
+    pub(crate) const fn is_named(&self) -> bool {
+        self.keys.is_none()
+    }
+
+    /// Returns the mapping of keys to shards, which named shards do not have.
+    pub(crate) fn keys(&self) -> Result<&Arc<ShardFamily>, Error> {
+        self.keys.as_ref().ok_or_else(|| self.other_kind())
+    }
+
+    /// Returns the error for a call that is meant for the other kind of shards.
+    pub(crate) fn other_kind(&self) -> Error {
+        let name = self.name.clone();
+        if self.is_named() {
+            Problem::NotNumbered { name }.into()
+        } else {
+            Problem::NotNamed { name }.into()
+        }
+    }
+
+    /// Returns the groups of the numbered shards.
+    pub(crate) fn numbered_groups(&self) -> impl Iterator<Item = GroupName> {
+        self.numbered.iter().map(|slot| slot.name.clone())
+    }
+
+    pub(crate) fn slot(&self, name: &GroupName) -> Option<Arc<Slot>> {
+        let number = name.shard()?;
+        if self.is_named() {
+            return lock(&self.named).get(&number).cloned();
+        }
+        self.numbered.get(number as usize).cloned()
+    }
+
+    fn slots(&self) -> Vec<Arc<Slot>> {
+        let named = lock(&self.named);
+        self.numbered
+            .iter()
+            .chain(named.values())
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the slot of the named shard `group`, after adding one if necessary.
+    pub(super) fn slot_or_new(&self, group: &GroupName) -> Arc<Slot> {
+        debug_assert!(self.is_named(), "{group} is a numbered shard");
+        let mut named = lock(&self.named);
+        let slot = named
+            .entry(group.shard().unwrap_or_default())
+            .or_insert_with(|| Arc::new(Slot::new(group.clone())));
+        Arc::clone(slot)
+    }
+
+    pub(super) fn remove_slot(&self, group: &GroupName) {
+        lock(&self.named).remove(&group.shard().unwrap_or_default());
+    }
+
+    /// Returns the slots of the named shards that `cluster` has deleted.
+    pub(super) fn deleted_slots(&self, cluster: &MetaState) -> Vec<Arc<Slot>> {
+        lock(&self.named)
+            .iter()
+            .filter(|&(&number, _)| cluster.named.is_deleted(number))
+            .map(|(_, slot)| Arc::clone(slot))
+            .collect()
+    }
+
+    /// Checks that `group` is not a named shard that `cluster` has deleted.
+    pub(super) fn check_not_deleted(
+        &self,
+        cluster: &MetaState,
+        group: &GroupName,
+    ) -> Result<(), Error> {
+        let is_deleted = |number| cluster.named.is_deleted(number);
+        if self.is_named() && group.shard().is_some_and(is_deleted) {
+            let shard = group.clone();
+            return Err(Problem::ShardDeleted { shard }.into());
+        }
+        Ok(())
     }
 
     /// Checks that the shards were declared with the state machine `S`.
@@ -96,19 +181,29 @@ impl Family {
 
     pub(crate) fn other_type<S>(&self) -> Error {
         Error::from(Problem::OtherType {
-            name: self.keys.name().to_owned(),
+            name: self.name.clone(),
             declared: self.state.name,
             requested: type_name::<S>(),
         })
     }
 
-    /// Checks that the cluster has either none of these shards, or as many as this node declares.
+    /// Checks that the cluster has either none of these shards, or the kind and the number that this node
+    /// declares.
     ///
     /// The last shard is always created first, so its number gives the count even while the others
     /// are still being created.
     pub(crate) fn check_count(&self, cluster: &MetaState) -> Result<(), Error> {
-        let Ok(upper_bound) = GroupName::parse(&format!("{}/{}", self.keys.name(), u32::MAX))
-        else {
+        let is_other_kind = if self.is_named() {
+            cluster.has_numbered(&self.name)
+        } else {
+            cluster.named.has_set(&self.name)
+        };
+        if is_other_kind {
+            let name = self.name.clone();
+            return Err(Problem::OtherKind { name }.into());
+        }
+
+        let Some(upper_bound) = last_group(&self.name) else {
             return Ok(());
         };
         let last = cluster.groups.range(..=upper_bound).next_back();
@@ -118,7 +213,10 @@ impl Family {
     /// Checks the count against `last`, which is the cluster's last group, in name order, that does
     /// not sort after this set of shards.
     fn check_last(&self, last: Option<&GroupName>) -> Result<(), Error> {
-        let name = self.keys.name();
+        let Some(keys) = &self.keys else {
+            return Ok(());
+        };
+        let name = keys.name();
         let last_number = last
             .filter(|group| group.family() == name)
             .and_then(GroupName::shard);
@@ -126,7 +224,7 @@ impl Family {
             return Ok(());
         };
 
-        let declared = self.keys.shards();
+        let declared = keys.shards();
         let actual = last_number.saturating_add(1);
         if actual != declared {
             return Err(Error::from(Problem::OtherCount {
@@ -151,7 +249,7 @@ impl Families {
         let mut families = BTreeMap::new();
         for declaration in declarations {
             let family = Family::new(declaration, responders)?;
-            let name = family.keys.name().to_owned();
+            let name = family.name.clone();
             let is_reserved = name == GroupName::meta().family();
             if is_reserved || families.contains_key(&name) {
                 return Err(Problem::NameTaken { name }.into());
@@ -169,13 +267,12 @@ impl Families {
         })
     }
 
-    /// Returns the name and the size of each set of shards.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &ShardFamily> {
-        self.0.values().map(|family| &family.keys)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Family> {
+        self.0.values().map(|family| &**family)
     }
 
-    pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
-        self.0.values().flat_map(|family| &family.slots)
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Arc<Slot>> {
+        self.iter().flat_map(Family::slots)
     }
 
     /// Returns the running replicas whose states are of the given kind.
@@ -183,7 +280,7 @@ impl Families {
         self.0
             .values()
             .filter(|family| family.constructor.kind == kind)
-            .flat_map(|family| &family.slots)
+            .flat_map(|family| family.slots())
             .filter_map(|slot| slot.running())
             .collect()
     }
@@ -216,17 +313,27 @@ impl Families {
         self.0.contains_key(name)
     }
 
-    /// For each shard that `cluster` has and this node does not declare, returns the name of its
-    /// set.
+    /// Returns the sets of shards that `cluster` has and this node does not declare.
     pub(crate) fn undeclared<'a>(
         &'a self,
         cluster: &'a MetaState,
     ) -> impl Iterator<Item = &'a str> {
-        cluster
-            .groups
-            .keys()
+        // Visit only the first group of each set, because this runs after every change to the cluster.
+        let next_set = |group: &&GroupName| {
+            let after = (
+                Bound::Excluded(last_group(group.family())?),
+                Bound::Unbounded,
+            );
+            cluster.groups.range(after).map(|(name, _)| name).next()
+        };
+        successors(cluster.groups.keys().next(), next_set)
             .filter(|&name| cluster.meta.as_ref() != Some(name))
             .map(GroupName::family)
             .filter(|name| !self.declares(name))
     }
+}
+
+/// Returns the name that sorts last among those that a group of `family` can have.
+fn last_group(family: &str) -> Option<GroupName> {
+    GroupName::parse(&format!("{family}/{}", u32::MAX)).ok()
 }

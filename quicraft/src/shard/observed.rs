@@ -178,6 +178,8 @@ const fn failure_label(error: &Error) -> &'static str {
         ErrorKind::ShardFailed => "shard_failed",
         ErrorKind::Stopped => "stopped",
         ErrorKind::NoReplica => "no_replica",
+        ErrorKind::ShardDeleted => "shard_deleted",
+        ErrorKind::ShardExists => "shard_exists",
     }
 }
 

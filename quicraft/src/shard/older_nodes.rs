@@ -78,7 +78,7 @@ impl OlderNodes<'_> {
         let Ok(own) = restate(command) else {
             return Verdict::Unchanged;
         };
-        let name = self.family.keys.name();
+        let name = &self.family.name;
         if self.active.understands(name, own.outline) {
             return Verdict::Unchanged;
         }
@@ -117,7 +117,7 @@ impl OlderNodes<'_> {
 
     /// Returns the first reply of an older node, or the verdict if there is none.
     async fn ask(&self, command: &Payload, deadline: Instant) -> Result<(NodeId, Reply), Verdict> {
-        let question: Question = (self.family.keys.name().to_owned(), command.clone());
+        let question: Question = (self.family.name.clone(), command.clone());
         let frame_bytes_max = self.transport.config().frame_bytes_max;
         let Some(body) = encoded(&question).filter(|body| body.len() <= frame_bytes_max) else {
             return Err(Verdict::Unchanged);

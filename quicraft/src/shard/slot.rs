@@ -15,7 +15,7 @@ use super::read_marker::ReadMarker;
 use super::session::Session;
 use super::state::{Published, ShardMachine};
 use super::waiters::Waiters;
-use crate::Error;
+use crate::{Error, ErrorKind};
 
 /// The number of waiters that make their first read concurrently. It is a quarter of the default
 /// limit on requests in flight, so that a crowd of new waiters leaves room for other requests.
@@ -58,7 +58,8 @@ pub(crate) enum Local {
     /// The shard has not been opened yet, or runs only on other nodes.
     Absent,
     Running(Arc<Replica>),
-    /// The shard has failed or the node has stopped. Only [`Slot::revive`] ends this state.
+    /// The shard has failed or has been deleted, or the node has stopped. Only [`Slot::revive`] ends this
+    /// state.
     Ended(Error),
 }
 
@@ -110,11 +111,13 @@ impl Slot {
         }
     }
 
-    /// Changes the state from `Ended` to `Absent` if `is_allowed` returns `true`. Returns whether
-    /// the state has changed.
+    /// Changes the state of a shard that has failed to `Absent` if `is_allowed` returns `true`.
+    /// Returns whether the state has changed.
     pub(super) fn revive(&self, is_allowed: impl FnOnce() -> bool) -> bool {
         self.local.send_if_modified(|current| {
-            let is_revived = matches!(current, Local::Ended(_)) && is_allowed();
+            let has_failed =
+                matches!(current, Local::Ended(error) if error.kind() != ErrorKind::ShardDeleted);
+            let is_revived = has_failed && is_allowed();
             if is_revived {
                 *current = Local::Absent;
             }

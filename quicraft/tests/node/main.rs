@@ -20,6 +20,7 @@ mod jobs;
 mod limits;
 #[cfg(unix)]
 mod lost_files;
+mod named;
 mod new_commands;
 #[path = "../../examples/notes.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
@@ -31,6 +32,8 @@ mod repair;
 mod replicas;
 mod request_ids;
 mod requests;
+#[path = "../../examples/reshard.rs"]
+mod reshard;
 mod scaling;
 mod slow_requests;
 mod slow_shards;
