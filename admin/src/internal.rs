@@ -2,6 +2,7 @@
 //! and any release may change it.
 
 pub use crate::backup::output::is_standard_stream;
+pub use crate::routes::NamedShard;
 pub use quicraft_identity::internal::approximately;
 
 pub mod diagnosis {

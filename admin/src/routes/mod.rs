@@ -16,6 +16,7 @@ mod backup;
 mod context;
 mod leaders;
 mod members;
+mod named;
 mod operations;
 mod probes;
 mod repair;
@@ -34,6 +35,7 @@ use axum::{Extension, Router};
 #[cfg(feature = "client")]
 pub(crate) use self::backup::STEP_TIMEOUT;
 pub(crate) use self::context::{Access, Context};
+pub use self::named::NamedShard;
 use crate::{Refusal, origin};
 
 /// Returns the routes that callers with `access` may use. This function is not generic over the
@@ -54,6 +56,8 @@ pub(crate) fn router(context: Context, access: Access) -> Router {
         .route("/admin/drain", post(leaders::drain))
         .route("/admin/replicas", post(replicas::set_factor))
         .route("/admin/shards", post(shards::change))
+        .route("/admin/named-shards", get(named::list))
+        .route("/admin/named-shards/delete", post(named::delete))
         .route("/admin/rebalancing", post(replicas::pause))
         .route("/admin/release", post(replicas::release))
         .route("/admin/compare", post(replicas::compare))

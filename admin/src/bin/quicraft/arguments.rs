@@ -122,7 +122,7 @@ pub(crate) enum Command {
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
-    /// Create or retire a set of shards, after an upgrade that has changed the declared sets
+    /// List or delete named shards, or create or retire a whole set of shards
     Shards {
         #[command(subcommand)]
         action: Shards,
@@ -225,7 +225,19 @@ pub(crate) struct NewNode {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Shards {
-    /// Create shards that every node declares
+    /// List the named shards, with their groups
+    List {
+        /// Name of a set of shards [default: all sets]
+        set: Option<String>,
+    },
+    /// Permanently delete a named shard
+    Delete {
+        /// Name of the set of shards
+        set: String,
+        /// Name of the shard; put `--` before a name that begins with a dash
+        name: String,
+    },
+    /// Create numbered shards that every node declares
     Create {
         /// Name of the set of shards
         name: String,

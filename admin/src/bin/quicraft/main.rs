@@ -8,6 +8,7 @@ mod arguments;
 mod bug_report;
 mod changes;
 mod files;
+mod named;
 mod names;
 mod operations;
 mod repair;
@@ -68,6 +69,12 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::Balance => changes::balance(session).await,
         Command::Transfer { group, node } => changes::transfer(session, &group, node).await,
         Command::Address { node, address } => changes::set_address(session, node, &address).await,
+        Command::Shards {
+            action: Shards::List { set },
+        } => named::list(session, set.as_deref()).await,
+        Command::Shards {
+            action: Shards::Delete { set, name },
+        } => named::delete(session, &set, &name).await,
         Command::Shards {
             action: Shards::Create { name },
         } => changes::create_shards(session, &name).await,
