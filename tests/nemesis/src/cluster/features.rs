@@ -54,6 +54,8 @@ pub struct Features {
     pub has_rare_snapshots: bool,
     /// Whether a session table has room for so few nodes that it often evicts one that is running.
     pub has_few_sessions: bool,
+    /// Whether a node joins as a read replica.
+    pub has_read_replica: bool,
 }
 
 impl Features {
@@ -69,7 +71,7 @@ impl Features {
         let mut percent = |percent| rng.random_ratio(percent, 100);
         let (has_timers, has_releases) = (percent(75), percent(50));
         let (has_old_protocol, has_disaster) = (percent(25), percent(25));
-        let features = Self {
+        let mut features = Self {
             durability,
             has_timers,
             has_few_ids: has_timers && percent(50),
@@ -86,8 +88,10 @@ impl Features {
             has_rare_snapshots: percent(20),
             has_few_sessions: percent(50),
             has_repair: false,
+            has_read_replica: false,
         };
         let has_repair = features.has_factor && percent(25);
+        features.has_read_replica = percent(33);
         if !has_repair {
             return features;
         }
@@ -118,6 +122,8 @@ impl Features {
             has_disaster: false,
             // Every probe must succeed in a healthy cluster.
             has_few_sessions: false,
+            // The operator's mistakes assume that every node may vote.
+            has_read_replica: false,
             ..features
         }
     }
@@ -165,6 +171,7 @@ impl fmt::Display for Features {
             (self.loses_states, "lost states"),
             (self.has_rare_snapshots, "rare snapshots"),
             (self.has_few_sessions, "few sessions"),
+            (self.has_read_replica, "read replica"),
         ];
         let names = named.into_iter().filter_map(|it| it.0.then_some(it.1));
         f.write_str(&Vec::from_iter(names).join(", "))

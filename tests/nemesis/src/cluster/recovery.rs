@@ -1,6 +1,6 @@
 //! Takes online backups, and restores, exports or recovers the storage of a stopped node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,6 +41,8 @@ pub struct OnlineBackup {
     pub bytes: Vec<u8>,
     /// Whether the backup has shards that only release 1 declares.
     pub needs_old_release: bool,
+    /// The read replicas that the cluster had recorded before the backup began.
+    pub read_replicas: BTreeSet<u64>,
 }
 
 /// The data from which a node builds a new cluster.
@@ -58,6 +60,7 @@ impl Cluster {
         let (Some(node), backups) = (self.running(id), Arc::clone(&self.online_backups)) else {
             return;
         };
+        let read_replicas = node.cluster_state().read_replicas.clone();
         node.run(|manager| async move {
             let (began, mut bytes) = (Instant::now(), Vec::new());
             if let Ok(summary) = manager.backup(&mut bytes, BACKUP_TIMEOUT, |_| {}).await {
@@ -66,6 +69,7 @@ impl Cluster {
                     began,
                     bytes,
                     needs_old_release,
+                    read_replicas,
                 });
             }
         });

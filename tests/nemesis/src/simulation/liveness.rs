@@ -88,7 +88,9 @@ pub(super) async fn observing<T>(
         }
         injector.cluster.tick();
         injector.follow_cancellations();
-        for problem in injector.watch_tolerance() {
+        let mut problems = injector.watch_tolerance();
+        problems.extend(injector.watch_read_replicas());
+        for problem in problems {
             observer.violate(problem);
         }
         observer.check(&injector.cluster);

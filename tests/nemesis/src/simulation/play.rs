@@ -528,6 +528,7 @@ fn tick(injector: &mut Injector, observer: &mut Observer) {
         injector.repair()
     };
     problems.extend(injector.watch_tolerance());
+    problems.extend(injector.watch_read_replicas());
     problems.extend(injector.watch_protocol());
     problems.extend(injector.watch_cancellations());
     if injector.cluster.plan().features.has_releases {

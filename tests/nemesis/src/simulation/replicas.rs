@@ -53,8 +53,11 @@ pub(super) async fn check(cluster: &Cluster, observer: &mut Observer) {
 
 /// Changes one replica as a bug or a bad disk would, and checks that the product finds and rebuilds it.
 pub(super) async fn check_flaw(cluster: &Cluster, observer: &mut Observer) {
-    // With fewer replicas, no majority could tell which one is wrong.
-    if cluster.nodes().count() >= 3
+    let voters = cluster
+        .nodes()
+        .filter(|node| !node.cluster_state().is_read_replica(node.id));
+    // With fewer voters, no majority could tell which replica is wrong.
+    if voters.count() >= 3
         && let Err(problem) = find_flaw(cluster, &cluster.plan().groups[0]).await
     {
         observer.violate(problem);

@@ -99,6 +99,8 @@ pub enum Step {
     Elect(u32, u64),
     /// Adds a new node through another node's manager.
     Add(u64),
+    /// Adds a new node as a read replica, or repeats that request.
+    AddReadReplica(u64),
     /// Removes a node through another node's manager.
     Remove(u64),
     /// Cancels the operations that add, remove, drain or rebuild a node.
@@ -188,6 +190,7 @@ impl Step {
         | Self::FillDisk(node)
         | Self::FreeDisk(node)
         | Self::Drain(node)
+        | Self::AddReadReplica(node)
         | Self::BackUpOnline(node)
         | Self::BackUp(node)
         | Self::CopyNode(node)

@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use quicraft_manager::GroupRole;
 use quicraft_nemesis::cluster::{Damage, Features, Preset, Tail};
 use quicraft_nemesis::disk::FileDamage;
 use quicraft_nemesis::runner::{Case, Launcher};
 use quicraft_nemesis::simulation::{
-    Disaster, Fault, Kind, LastingFault, Outage, Remedy, Report, Schedule, SimulationSpec, Step,
+    Disaster, Fault, Kind, LastingFault, Outage, Place, Remedy, Report, Schedule, SimulationSpec,
+    Step,
 };
 
 pub(crate) fn launcher() -> Launcher {
@@ -223,4 +225,23 @@ fn second_group_needs_only_one_election_on_slow_disks() {
     let (before, after) = report.events.split_at(transfer);
     let old_term = before.iter().rev().find_map(term_in).unwrap();
     assert_eq!(after.iter().find_map(term_in), Some(old_term + 1));
+}
+
+/// An operator's promotion is the one way in which a read replica gains a vote.
+#[test]
+fn read_replica_that_votes_is_reported() {
+    let promotion = Place {
+        node: 4,
+        groups: 1,
+        role: Some(GroupRole::Voter),
+        by: 1,
+    };
+    let steps = [(0, Step::AddReadReplica(4)), (2, Step::Place(promotion))];
+    let mut case = case(Kind::Node, Preset::Adaptive, &steps);
+    // A run with few sessions skips the slowest of the final checks.
+    case.spec.features.has_few_sessions = true;
+    let violations = launcher().play(&case).unwrap().violations.join("\n");
+    for expected in ["4 is a recorded voter", "4 votes in or leads"] {
+        assert!(violations.contains(expected), "{violations}");
+    }
 }

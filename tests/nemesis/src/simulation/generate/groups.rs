@@ -56,7 +56,8 @@ impl Generator {
     /// Adds or removes a node. Removals exceed additions by at most one.
     pub(super) fn members(&mut self) {
         let node = self.node();
-        let may_go = self.removed.len() as u64 <= self.added && !self.removed.contains(&node);
+        let added_voters = self.added - u64::from(self.features.has_read_replica);
+        let may_go = self.removed.len() as u64 <= added_voters && !self.removed.contains(&node);
         // A second removal could make the wrong clocks a majority, or leave a shard with one replica.
         let is_fragile = self.features.has_wrong_clocks || self.features.loses_states;
         if may_go && (self.removed.is_empty() || !is_fragile) && self.rng.random() {
@@ -89,6 +90,34 @@ impl Generator {
         if self.added < ADDED_MAX {
             self.added += 1;
             self.step(Duration::ZERO, Step::Add(self.nodes + self.added));
+        }
+    }
+
+    /// Adds the first new node as a read replica. The request is repeated within `lasts`, because it is
+    /// refused until the cluster has switched its protocol.
+    pub(super) fn add_read_replica(&mut self, lasts: Duration) {
+        self.added += 1;
+        let step = Step::AddReadReplica(self.nodes + 1);
+        let repeated = self.rng.random_range(Duration::ZERO..=lasts);
+        self.both(repeated, step, step);
+    }
+
+    /// Crashes, drains or rebuilds the read replica, or tries to make it a leader.
+    pub(super) fn disturb_read_replica(&mut self) {
+        let node = self.nodes + 1;
+        let group = self.rng.random_range(0..self.groups);
+        match self.rng.random_range(0..6) {
+            0 => self.step(Duration::ZERO, Step::Transfer(group, node)),
+            1 => self.step(Duration::ZERO, Step::Elect(group, node)),
+            2 => self.step(Duration::ZERO, Step::Rebuild(group, node)),
+            3 => self.step(Duration::ZERO, Step::Drain(node)),
+            _ => {
+                let lasts = self.milliseconds(300, 8_000);
+                let tail = self.tail();
+                if self.take_run(node, lasts) {
+                    self.both(lasts, Step::Crash(node, tail), Step::Start(node));
+                }
+            }
         }
     }
 

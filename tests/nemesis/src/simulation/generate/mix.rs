@@ -163,7 +163,7 @@ fn faults_of(kind: Kind, features: Features) -> [Vec<Weighted>; 2] {
     let rebalances = features.has_factor && moves_replicas;
     // The operator rebuilds a lost cluster from the first member list.
     let changes_members = !features.has_disaster && moves_replicas;
-    let required: [(bool, Weighted); 10] = [
+    let required: [(bool, Weighted); 11] = [
         (features.has_releases, (7, G::switch_release)),
         (features.changes_shards, (3, G::change_shards)),
         (features.has_old_protocol, (5, G::upgrade_protocol)),
@@ -174,6 +174,7 @@ fn faults_of(kind: Kind, features: Features) -> [Vec<Weighted>; 2] {
         (features.has_skew, (2, G::skew_clock)),
         (features.has_disaster, (2, G::online_backup)),
         (features.loses_states, (2, G::lose_states)),
+        (features.has_read_replica, (3, G::disturb_read_replica)),
     ];
     let optional: [(bool, Weighted); 3] = [
         (rebalances, (1, G::pause_rebalancing)),

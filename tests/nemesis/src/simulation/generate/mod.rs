@@ -137,6 +137,10 @@ impl Schedule {
 impl Generator {
     /// Generates the steps that the features of a `Node` run need once.
     fn opening(&mut self, round: u64, lasts: Duration) {
+        if self.features.has_read_replica {
+            self.add_read_replica(lasts);
+            self.close_fault();
+        }
         // Nodes with an older protocol version do not report their replicas.
         let ships_faulty_release = self.features.has_releases
             && round % 4 == 2
@@ -288,6 +292,7 @@ mod tests {
             Step::Snapshot(0, 1),
             Step::Elect(0, 1),
             Step::Add(6),
+            Step::AddReadReplica(6),
             Step::Remove(1),
             Step::Place(PLACE),
             Step::Restart(1, Tail::Kept),

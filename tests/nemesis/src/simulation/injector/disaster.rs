@@ -132,6 +132,7 @@ impl Injector {
     ) -> Result<Contents, Box<dyn Error + Send + Sync>> {
         self.forget_switches();
         self.tolerance.start_over();
+        self.read_replicas.start_over();
         self.is_rebuilt = true;
         self.cluster.leaderships.start_over();
         self.cluster.commits.start_over(BTreeSet::new());
@@ -142,6 +143,7 @@ impl Injector {
         let directory = new_directory();
         let (node, path) = (disaster.node, directory.path().join("file"));
         let version = self.cluster.version(node);
+        let mut backed_up = None;
         let (source, bytes) = match disaster.remedy {
             Remedy::Restore => {
                 let backup = self.cluster.online_backups().pop().ok_or("no backup")?;
@@ -149,6 +151,7 @@ impl Injector {
                 if backup.needs_old_release {
                     self.cluster.prepare(node, Next::Version(Version::One));
                 }
+                backed_up = Some(backup.read_replicas);
                 (Source::Backup(&path), backup.bytes)
             }
             Remedy::Repair(_) => unreachable!("a repair builds no new cluster"),
@@ -172,6 +175,14 @@ impl Injector {
         if self.cluster.plan().uses_api {
             self.start(node);
             contents = self.read_shards(node).await?;
+        }
+        // A read replica that the backup does not know is an ordinary member if the member list has it.
+        if let Some(backed_up) = backed_up
+            && let Some(state) = self.cluster.running(node).map(|node| node.cluster_state())
+        {
+            self.read_replicas.nodes.retain(|&id| {
+                backed_up.contains(&id) || state.is_read_replica(id) || state.standing(id).is_none()
+            });
         }
         // The old release has read all shards by now, including those that a rollback serves again.
         if self.cluster.version(node) != version {

@@ -163,6 +163,7 @@ impl Injector {
                 });
         }
         self.tolerance.start_over();
+        self.read_replicas.start_over();
         self.cluster.leaderships.start_over();
         for node in lost {
             let new = self.renumber(node);

@@ -23,13 +23,16 @@ impl Injector {
         let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
         let record = self.cluster.record(id);
         let member = self.members.contains(&id);
+        let is_read_replica = self.read_replicas.contains(id);
         let asked = self.cluster.nodes().map(|node| node.id);
         // A removed node no longer knows the cluster.
         let asked = asked.filter(|asked| *asked != id && self.members.contains(asked));
         let Some(by) = asked.min() else { return };
         *self.change_requests.entry(id).or_default() += 1;
         self.call(by, move |manager| async move {
-            let _outcome = if member {
+            let _outcome = if member && is_read_replica {
+                manager.add_read_replica(record, &options).await
+            } else if member {
                 manager
                     .add_node(record, GroupSelection::All, &options)
                     .await
@@ -47,7 +50,7 @@ impl Injector {
                 .running(it)
                 .is_some_and(|it| it.transport.cluster_uid() == 0)
         };
-        if !self.members.iter().all(|&it| it == id || is_waiting(it)) {
+        if !self.voting_members().all(|it| it == id || is_waiting(it)) {
             self.members.remove(&id);
             self.change_member(id);
         }
@@ -59,6 +62,9 @@ impl Injector {
         self.nodes += 1;
         self.members.remove(&old);
         self.members.insert(self.nodes);
+        if self.read_replicas.contains(old) {
+            self.read_replicas.nodes.insert(self.nodes);
+        }
         self.cluster.replace(old, self.nodes);
         self.network();
         self.nodes
@@ -155,9 +161,9 @@ impl Injector {
     /// Repeats the membership changes that were lost, refused or cancelled, and returns whether the
     /// membership has settled.
     ///
-    /// It has settled when exactly the desired nodes are members, their addresses are current, they
-    /// all vote in every group, no node is damaged, and the scratch group is deleted. Earlier
-    /// requests must also have finished, because they could still remove a node.
+    /// It has settled when exactly the desired nodes are members, their addresses are current, all
+    /// but the read replicas vote in every group, no node is damaged, and the scratch group is deleted.
+    /// Earlier requests must also have finished, because they could still remove a node.
     pub(in crate::simulation) fn settle(&mut self) -> bool {
         self.awaits_only_leaders = false;
         let busy = self.cluster.nodes().any(Node::is_busy);
@@ -210,6 +216,9 @@ impl Injector {
         let rebalances = self.cluster.plan().features.has_factor;
         let wrong = wrong.min_by_key(|id| rebalances && !self.members.contains(id));
         if let Some(id) = wrong {
+            if self.read_replicas.contains(id) {
+                self.finish_protocol_switch();
+            }
             self.change_member(id);
         }
         if rebalances {
@@ -217,11 +226,16 @@ impl Injector {
             return !busy && moved.is_empty() && wrong.is_none() && self.settle_replicas();
         }
         // A departing node may be a group's last voter until others are promoted.
-        let missing: Vec<_> = self.members.iter().map(|&id| self.missing(id)).collect();
+        let missing: Vec<_> = self.voting_members().map(|id| self.missing(id)).collect();
         for &place in missing.iter().flatten() {
             self.place(place);
         }
         !busy && moved.is_empty() && wrong.is_none() && missing.iter().all(Option::is_none)
+    }
+
+    /// Returns the desired members that are not read replicas.
+    pub(super) fn voting_members(&self) -> impl Iterator<Item = u64> {
+        self.members.difference(&self.read_replicas.nodes).copied()
     }
 
     /// Promotes the learners that an operator has placed, which rebalancing leaves alone.
@@ -233,6 +247,9 @@ impl Injector {
                 .any(|it| it.moves.contains_key(&name));
             let learners = state.groups.get(&name).filter(|_| !is_moving);
             for &node in learners.iter().flat_map(|it| &it.learners) {
+                if self.read_replicas.contains(node) {
+                    continue;
+                }
                 let (groups, role, by) = (1 << number, Some(GroupRole::Voter), node + 1);
                 self.place(Place {
                     node,

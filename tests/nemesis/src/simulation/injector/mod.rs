@@ -9,6 +9,7 @@ mod members;
 mod network;
 mod operations;
 mod outage;
+mod read_replicas;
 mod releases;
 mod repair;
 mod scaling;
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 pub(super) use self::careless::{Durability, Incident, Violated};
 pub(super) use self::disaster::Promise;
 pub(super) use self::outage::Majority;
+use self::read_replicas::ReadReplicas;
 use self::releases::Releases;
 use self::repair::Repairs;
 use self::tolerance::Tolerance;
@@ -54,6 +56,7 @@ pub(super) struct Injector {
     nodes: u64,
     /// The nodes that should be members at the end.
     members: BTreeSet<u64>,
+    read_replicas: ReadReplicas,
     groups: Vec<GroupName>,
     /// The number of active cuts in each direction.
     cuts: BTreeMap<(u64, u64), u32>,
@@ -90,6 +93,7 @@ impl Injector {
         Self {
             nodes: cluster.plan().nodes,
             members: (1..=cluster.plan().nodes).collect(),
+            read_replicas: ReadReplicas::default(),
             groups: cluster.plan().groups.clone(),
             repairs: Repairs::new(cluster.plan().seed),
             releases: Releases::default(),
@@ -201,6 +205,7 @@ impl Injector {
                 self.start(node);
                 self.change_member(node);
             }
+            Step::AddReadReplica(node) => self.add_read_replica(node),
             Step::Remove(node) => self.remove_member(node),
             Step::Cancel(node) => self.cancel_operations_of(node),
             Step::Install(node, version) => {

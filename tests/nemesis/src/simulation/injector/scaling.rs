@@ -61,16 +61,22 @@ impl Injector {
             .filter(|it| self.members.contains(&it.id))
     }
 
+    /// Returns the running members among which rebalancing spreads the replicas and leaders.
+    fn running_voters(&self) -> impl Iterator<Item = &Node> {
+        self.voting_members()
+            .filter_map(|id| self.cluster.running(id))
+    }
+
     /// Returns whether each group runs on exactly `factor` members, or on all of them, and whether
     /// the replicas are spread evenly.
     fn are_replicas_even(&self, factor: usize) -> bool {
-        let members: Vec<_> = self.running_members().collect();
+        let members: Vec<_> = self.running_voters().collect();
         let is_placed = self.groups.iter().all(|name| {
             let replicas = members
                 .iter()
                 .filter_map(|it| Some((it.id, it.opened.get(name)?)));
             let hosts: BTreeSet<_> = replicas.clone().map(|it| it.0).collect();
-            hosts.len() == factor.min(self.members.len())
+            hosts.len() == factor.min(self.voting_members().count())
                 && replicas.into_iter().all(|it| it.1.voters() == hosts)
         });
         is_placed
@@ -82,7 +88,7 @@ impl Injector {
 
     /// Returns whether `count` is the same for all members, give or take one.
     fn is_even(&self, count: fn(&Node) -> usize) -> bool {
-        let counts = || self.running_members().map(count);
+        let counts = || self.running_voters().map(count);
         counts().max() <= counts().min().map(|least| least + 1)
     }
 }
