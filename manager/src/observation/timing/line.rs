@@ -75,9 +75,9 @@ impl Exchange {
     }
 }
 
-/// The recent history of the direction from one peer to this node.
+/// The recent history of the queues between one peer and this node, in both directions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inbound {
+pub(super) struct LinkQueues {
     /// A recent exchange that has met no queue.
     reference: Option<Exchange>,
     /// One bit for each of the last eight responses, which is set if the response has queued.
@@ -85,7 +85,7 @@ pub(super) struct Inbound {
     snapshot_bytes: u64,
 }
 
-impl Inbound {
+impl LinkQueues {
     pub(super) fn record(&mut self, exchange: Exchange) {
         let reference = match self.reference {
             Some(reference) if reference.link == exchange.link => reference,
@@ -133,7 +133,7 @@ pub(super) struct OwnLine {
 }
 
 impl OwnLine {
-    /// Records [`Inbound::is_queued`] for each peer that is alive.
+    /// Records [`LinkQueues::is_queued`] for each peer that is alive.
     pub(super) fn record(&mut self, queued: &[bool], now: Instant) {
         // A single link does not show which of its two nodes has the slow line.
         if queued.len() < 2 || queued.contains(&false) {
@@ -182,7 +182,7 @@ mod tests {
 
     /// A link on which one probe is sent per [`INTERVAL`].
     struct Path {
-        inbound: Inbound,
+        queues: LinkQueues,
         /// The next exchange, as it would be without any delay.
         next: Exchange,
         /// The time that passes on the peer's clock per interval.
@@ -194,7 +194,7 @@ mod tests {
         fn new(millis: u32) -> Self {
             let now = Instant::now();
             let mut path = Self {
-                inbound: Inbound::default(),
+                queues: LinkQueues::default(),
                 next: Exchange {
                     link: Some(1),
                     sent: now,
@@ -213,7 +213,7 @@ mod tests {
         /// Records `count` probes with these delays in milliseconds. Returns whether the path is queued.
         fn probe(&mut self, outbound: u32, inbound: u32, count: u32) -> bool {
             for _ in 0..count {
-                self.inbound.record(Exchange {
+                self.queues.record(Exchange {
                     peer_clock: self.next.peer_clock + outbound * MS,
                     received: self.next.sent + (outbound + inbound) * MS,
                     ..self.next
@@ -221,7 +221,7 @@ mod tests {
                 self.next.sent += INTERVAL;
                 self.next.peer_clock += self.peer_interval;
             }
-            self.inbound.is_queued()
+            self.queues.is_queued()
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::detector::Detector;
 use super::lateness::{Lateness, Load, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
-use super::line::{Exchange, Inbound, Line, LineReport, OwnLine, are_most_clear};
+use super::line::{Exchange, Line, LineReport, LinkQueues, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
 use super::{PeerView, Role, Signals};
 use crate::data::config::PROBES;
@@ -60,7 +60,7 @@ impl PeerProbe {
 struct Probed {
     detector: Detector,
     lateness: Lateness,
-    inbound: Inbound,
+    queues: LinkQueues,
     /// The state of the peer's line, as the peer has last reported it.
     line: Line,
     /// The result of [`Probes::is_slow`], as of the last update.
@@ -197,17 +197,17 @@ impl Probes {
     /// the peer does not report its clock.
     fn record_exchange(&self, probe: &PeerProbe, exchange: Option<Exchange>) {
         match exchange {
-            Some(exchange) => probe.state().inbound.record(exchange),
-            None => probe.state().inbound = Inbound::default(),
+            Some(exchange) => probe.state().queues.record(exchange),
+            None => probe.state().queues = LinkQueues::default(),
         }
         let mut queued = Vec::new();
         // One link without a queue settles the question, and spares the visit to every peer.
-        let is_queued = probe.state().inbound.is_queued();
+        let is_queued = probe.state().queues.is_queued();
         if is_queued {
             for probe in lock(&self.peers).values().filter_map(Weak::upgrade) {
                 let probed = probe.state();
                 if probed.detector.is_alive() {
-                    queued.push(probed.inbound.is_queued());
+                    queued.push(probed.queues.is_queued());
                 }
             }
         }
@@ -284,7 +284,7 @@ impl Probes {
         Probed {
             detector: Detector::new(self.timeout_min),
             lateness: Lateness::new(),
-            inbound: Inbound::default(),
+            queues: LinkQueues::default(),
             line: Line::Clear,
             is_slow: false,
             roles: None,
