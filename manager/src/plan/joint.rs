@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use quicraft_transport::GroupId;
 
 use super::rank::Rank;
-use super::schedule::needed_again;
-use super::voters::{Inputs, is_needed_standby, remaining_voters, will_resize};
+use super::voters::{Inputs, is_needed_again, remaining_voters, will_resize};
 use crate::GroupName;
 use crate::data::meta::{GroupRecord, MetaState, NodeStanding};
 use crate::observation::compare::Doubt;
@@ -183,9 +182,7 @@ pub(crate) fn choose(state: &MetaState, table: &Table, change: VoteChange<'_>) -
 
     // The record has changed since the step was planned, and no longer asks for it.
     let is_outdated = if is_voter {
-        record.voters.contains(&node)
-            || needed_again(state, table, group) == Some(node)
-            || is_needed_standby(Inputs::new(state, table), group, node)
+        record.voters.contains(&node) || is_needed_again(state, table, group, node)
     } else {
         !record.voters.contains(&node)
     };

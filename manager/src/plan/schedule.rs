@@ -4,9 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quicraft_transport::GroupId;
-
-use super::rank::Rank;
 use super::voters::Planned;
 use crate::GroupName;
 use crate::data::meta::MetaState;
@@ -133,36 +130,6 @@ pub(crate) fn is_overtaken(state: &MetaState, moving: ReplicaMove) -> bool {
         .is_some_and(|node| state.is_vacating(node) || !state.is_joining_or_member(node))
 }
 
-/// Returns the node that a move is taking out of `group`, if the group needs it after all.
-///
-/// That is so if evidence against all other voters has appeared during the move. It is also so if the
-/// node has no substitute and the group lacks voters by now, because the factor was raised or another
-/// voter departs.
-pub(crate) fn needed_again(state: &MetaState, table: &Table, group: &GroupName) -> Option<u64> {
-    let moving = state.replica_move(group)?;
-    let record = state.groups.get(group)?;
-    // The node still has the data for as long as it is a learner.
-    let node = moving.from?;
-    if !record.learners.contains(&node) || !state.is_joining_or_member(node) {
-        return None;
-    }
-
-    let rank = |node: u64| Rank::of(state, table, group, GroupId::new(record.id), node);
-    let voter_ranks = record.voters.iter().map(|&voter| rank(voter));
-    if rank(node).outranks(voter_ranks).is_some() {
-        return Some(node);
-    }
-
-    // The meta group may have fewer voters than its factor on purpose.
-    let is_needed = !state.is_meta_group(group) && state.lacks_replicas(group);
-    let is_available = !state.is_vacating(node) && !table.is_lost(node);
-    let has_substitute = moving.to.is_some();
-    if !has_substitute && is_needed && is_available {
-        return Some(node);
-    }
-    None
-}
-
 /// The time for which the new replica of a move has made no progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
@@ -227,6 +194,7 @@ mod tests {
     use crate::observation::compare::Doubt;
     use crate::observation::peers::Disk;
     use crate::plan::voters::factor_tests::cluster;
+    use crate::plan::voters::is_needed_again;
     use crate::plan::voters::{Inputs, plan};
 
     const MINUTE: Duration = Duration::from_secs(60);
@@ -349,12 +317,12 @@ mod tests {
         };
         set_factor(2);
         let (group, moving) = begun(&meta, &table).remove(0);
-        assert_eq!(needed_again(&meta.state(), &table, &group), None);
+        let node = moving.from.unwrap();
+        assert!(!is_needed_again(&meta.state(), &table, &group, node));
         set_factor(3);
-        let node = needed_again(&meta.state(), &table, &group).unwrap();
-        assert_eq!(Some(node), moving.from);
+        assert!(is_needed_again(&meta.state(), &table, &group, node));
         apply(&meta, ReplicationCommand::Vacate { node });
-        assert_eq!(needed_again(&meta.state(), &table, &group), None);
+        assert!(!is_needed_again(&meta.state(), &table, &group, node));
     }
 
     #[test]
@@ -372,9 +340,10 @@ mod tests {
         let state = meta.state();
         let record = &state.groups[&group];
         let voters: Vec<_> = record.voters.iter().copied().collect();
-        for (damaged, expected) in [(&voters[..1], None), (&voters[..], moving.from)] {
+        let node = moving.from.unwrap();
+        for (damaged, expected) in [(&voters[..1], false), (&voters[..], true)] {
             let table = Table::default().doubting(damaged, record.id, Doubt::Damaged);
-            assert_eq!(needed_again(&state, &table, &group), expected);
+            assert_eq!(is_needed_again(&state, &table, &group, node), expected);
         }
     }
 

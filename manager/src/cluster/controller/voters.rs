@@ -21,7 +21,7 @@ use crate::data::zones::{SpreadRole, ZoneCommand};
 use crate::node::many::{Scan, pause_after_scan, scan_interval};
 use crate::observation::peers::Table;
 use crate::plan::schedule::{self, Hopeless, Stall};
-use crate::plan::voters::{Planned, assignments};
+use crate::plan::voters::{Planned, assignments, is_needed_again};
 use crate::{GroupName, GroupProgress};
 
 /// How long a plan is kept while nothing changes but the free space of the disks.
@@ -210,7 +210,9 @@ impl Controller {
             let mut commands = Vec::new();
             // If the group needs the departing node after all, record that node as a voter again.
             // The move then ends without effect.
-            if let Some(node) = schedule::needed_again(&state, &table, group) {
+            if let Some(node) = moving.from
+                && is_needed_again(&state, &table, group, node)
+            {
                 commands.push(MetaCommand::Place {
                     node,
                     groups: GroupSelection::Some([group.clone()].into()),
@@ -304,7 +306,7 @@ impl Controller {
             if schedule::is_overtaken(state, moving) {
                 return Some((group, MoveStep::Cancel(moving)));
             }
-            if schedule::needed_again(state, table, &group).is_some() {
+            if from.is_some_and(|leaving| is_needed_again(state, table, &group, leaving)) {
                 return None;
             }
             if let (Some(to), MoveStage::Adding) = (to, stage) {

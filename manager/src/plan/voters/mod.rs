@@ -27,6 +27,8 @@ mod zone_tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quicraft_transport::GroupId;
+
 use self::changes::Balance;
 pub(crate) use self::commands::assignments;
 use self::model::{Kind, Model};
@@ -110,11 +112,45 @@ pub(super) fn will_resize(inputs: Inputs<'_>, group: &GroupName) -> bool {
     model.retained_voters(group).count() > group.count || will_grow(&model)
 }
 
-/// Returns whether `node` is a standby of `group`, and the group lacks voters without it.
-pub(super) fn is_needed_standby(inputs: Inputs<'_>, group: &GroupName, node: u64) -> bool {
-    let settings = inputs.state.spread_settings(group);
-    settings.is_some_and(|settings| settings.standby.contains(&node))
-        && model_of(inputs, group).is_some_and(|model| will_grow(&model))
+/// Returns whether `node` is giving up its vote in `group`, but the group needs it after all.
+///
+/// That is so if the node has no substitute and the group lacks voters by now, because the factor was
+/// raised or another voter departs. A node that a move takes out is also needed if evidence against
+/// all other voters has appeared during the move.
+pub(crate) fn is_needed_again(
+    state: &MetaState,
+    table: &Table,
+    group: &GroupName,
+    node: u64,
+) -> bool {
+    let settings = state.spread_settings(group);
+    let is_standby = settings.is_some_and(|settings| settings.standby.contains(&node));
+    if is_standby
+        && model_of(Inputs::new(state, table), group).is_some_and(|model| will_grow(&model))
+    {
+        return true;
+    }
+
+    let (Some(moving), Some(record)) = (state.replica_move(group), state.groups.get(group)) else {
+        return false;
+    };
+    // The node still has the data for as long as it is a learner.
+    let is_leaving = moving.from == Some(node) && record.learners.contains(&node);
+    if !is_leaving || !state.is_joining_or_member(node) {
+        return false;
+    }
+
+    let rank = |node: u64| Rank::of(state, table, group, GroupId::new(record.id), node);
+    let voter_ranks = record.voters.iter().map(|&voter| rank(voter));
+    if rank(node).outranks(voter_ranks).is_some() {
+        return true;
+    }
+
+    // The meta group may have fewer voters than its factor on purpose.
+    let lacks_voters = !state.is_meta_group(group) && state.lacks_replicas(group);
+    let is_available = !state.is_vacating(node) && !table.is_lost(node);
+    let has_substitute = moving.to.is_some();
+    !has_substitute && lacks_voters && is_available
 }
 
 /// Returns the voters that `group` keeps once its departing and surplus voters have left. Returns
