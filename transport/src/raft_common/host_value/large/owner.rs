@@ -3,7 +3,7 @@
 //! serde's name for a type does not settle that. All variants of an enum share it, and a type may be
 //! written under another name.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{Hash as _, Hasher};
 use std::mem::discriminant;
 
 use serde::Deserialize;
@@ -46,10 +46,28 @@ impl Variant {
     }
 }
 
+/// Returns the discriminant of `key` as a number. This runs for every enum value that is decoded.
 fn id_of<K>(key: &K) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    discriminant(key).hash(&mut hasher);
-    hasher.finish()
+    let mut number = Number(0);
+    discriminant(key).hash(&mut number);
+    number.finish()
+}
+
+/// Keeps the integer that is written to it. `Hash` is the only safe way to read a discriminant.
+struct Number(u64);
+
+impl Hasher for Number {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            self.0 = self.0.rotate_left(8) ^ u64::from(byte);
+        }
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// Decodes the name of a field or a variant to the enum `K` that a derived `Deserialize` uses for it.
