@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::controller::Controller;
 use super::evidence::keep_history;
-use super::join::{MetaStartup, join};
+use super::join::{MetaStartup, foreign_log, join};
 use super::members::formation::Formation;
 use super::members::own_address::announce_address;
 use super::members::roster::RosterSync;
@@ -160,16 +160,17 @@ impl ClusterRuntime {
     /// Joins the cluster, then spawns the tasks that need the meta group.
     async fn run(self: Arc<Self>, startup: MetaStartup, placement: Arc<Placement>) {
         let cluster = &self.cluster;
+        let fail = |error: ClusterError| {
+            tracing::error!(
+                target: "quicraft::cluster",
+                node = cluster.me(), %error, "cannot join the cluster"
+            );
+            cluster.set_phase(Phase::Failed(error));
+        };
+        let may_be_foreign = startup.may_be_foreign;
         let (group, floor) = match join(cluster, startup).await {
             Ok(joined) => joined,
-            Err(error) => {
-                tracing::error!(
-                    target: "quicraft::cluster",
-                    node = cluster.me(), %error, "cannot join the cluster"
-                );
-                cluster.set_phase(Phase::Failed(error));
-                return;
-            }
+            Err(error) => return fail(error),
         };
         debug_assert!(cluster.group().is_none(), "a cluster is joined only once");
         let group = cluster.group.get_or_init(|| group);
@@ -217,9 +218,13 @@ impl ClusterRuntime {
             Arc::clone(&self.replicas),
             self.switches.clone(),
         ));
-        cluster.spawn(releases::offer_until_active(Arc::clone(cluster)));
         cluster.spawn(keep_history(Arc::clone(cluster)));
 
+        // Only the remaining tasks propose commands before the cluster is bootstrapped.
+        if may_be_foreign && let Err(error) = foreign_log::check(cluster, &**group, floor).await {
+            return fail(error);
+        }
+        cluster.spawn(releases::offer_until_active(Arc::clone(cluster)));
         let formation = Formation {
             cluster: Arc::clone(cluster),
             membership: Arc::clone(&self.membership),

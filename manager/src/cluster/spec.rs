@@ -85,7 +85,7 @@ impl ClusterSpec {
 
     /// Adds an existing group, which currently runs outside a cluster, to the initial groups. The
     /// group keeps running while the cluster forms, and keeps its ID, its log and its members.
-    /// `group` must list the current members exactly.
+    /// `group` must list the current members exactly, and needs another name and ID than the meta group.
     ///
     /// Restart the nodes one at a time with this configuration. Each node opens the group with its
     /// [`GroupFactory`](crate::GroupFactory) immediately, before the node has joined the cluster.
@@ -155,6 +155,25 @@ impl ClusterSpec {
         for (family, replicas) in self.replication.clone() {
             let factor = ReplicationCommand::Factor { family, replicas };
             MetaState::default().check(&MetaCommand::Replication(factor))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no group that is taken over has the name `meta` or the ID `id` of the meta group.
+    pub(crate) fn validate_takeovers(
+        &self,
+        meta: &GroupName,
+        id: GroupId,
+    ) -> Result<(), MetaRefusal> {
+        let id = id.get();
+        for group in &self.groups {
+            let name = &group.name;
+            if self.taken_over.contains(name) && (name == meta || group.id == Some(id)) {
+                return Err(MetaRefusal::Invalid(format!(
+                    "group {name} cannot be taken over, because the meta group has the same name or \
+                     ID ({meta}, {id}); give the meta group an unused name and ID"
+                )));
+            }
         }
         Ok(())
     }
@@ -246,6 +265,19 @@ mod tests {
             zero.validate(1),
             Err(ClusterError::Node(InvalidNode::Zero))
         ));
+    }
+
+    #[test]
+    fn takeover_of_the_meta_group_is_rejected() {
+        let check = |name: &str, id| {
+            let group = NewGroup::new(GroupName::parse(name).unwrap(), [1, 2]);
+            ClusterSpec::new(2, [1, 2].map(node))
+                .taking_over(group, GroupId::new(id))
+                .validate_takeovers(&GroupName::meta(), GroupId::new(1))
+        };
+        check("words", 2).unwrap();
+        assert!(check("words", 1).is_err());
+        assert!(check("meta", 2).is_err());
     }
 
     #[test]

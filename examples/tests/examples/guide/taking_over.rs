@@ -6,8 +6,8 @@ use std::sync::Arc;
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
-    ChangeOptions, ClusterSpec, Group, GroupName, GroupSelection, GroupSpec, NewGroup, NodeRecord,
-    RaftManager, RaftManagerConfig, group_factory, raft_config,
+    ChangeOptions, ClusterError, ClusterSpec, Group, GroupName, GroupSelection, GroupSpec,
+    MetaState, NewGroup, NodeRecord, RaftManager, RaftManagerConfig, group_factory, raft_config,
 };
 use quicraft_small_examples::memory::Log;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftTiming};
@@ -178,4 +178,58 @@ async fn the_manager_takes_over_a_running_group() {
     for node in cluster.into_values() {
         node.stop().await;
     }
+}
+
+/// Starts a manager whose `meta` group has the ID and the data of the application's group.
+async fn with_meta_as_the_group(
+    homes: &BTreeMap<u64, Home>,
+    spec: ClusterSpec,
+) -> (Managed, Result<(), ClusterError>) {
+    let settings = Arc::new(raft_config::lan());
+    let transport = transport(homes, spec.me, RaftTiming::derive(&settings));
+    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
+    let home = &homes[&spec.me];
+    let meta = home.machine.meta().clone();
+    let group = GroupSpec::new(
+        GroupName::meta(),
+        GROUP,
+        settings,
+        home.log.clone(),
+        home.machine.clone(),
+        MemorySnapshots::new(),
+    );
+    let factory = group_factory(|_, _, _| async { Ok(()) }, |_, _| async { Ok(()) });
+    let result = manager
+        .initialize_cluster::<Types, _, _, _>(spec, meta, group, factory)
+        .await;
+    (Managed { transport, manager }, result)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn meta_group_with_the_id_of_an_existing_group_is_refused() {
+    let homes = homes(1..=1);
+    let alone = start(&homes, 1, Release::Quicraft).await;
+    let members = BTreeMap::from([(1, BasicNode::default())]);
+    alone.raft.initialize(members).await.unwrap();
+    let rafts: Rafts = Arc::default();
+    rafts.lock().unwrap().insert(1, alone.raft.clone());
+    let mut client = Client::start(&rafts);
+    client.goes_on().await;
+    client.end().await;
+    alone.stop().await;
+
+    let spec = ClusterSpec::new(1, [record(&homes, 1)]);
+    let taking_over = spec.clone().taking_over(NewGroup::new(words(), [1]), GROUP);
+    let (node, result) = with_meta_as_the_group(&homes, taking_over).await;
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("cannot be taken over"), "{error}");
+    node.stop().await;
+
+    let (node, result) = with_meta_as_the_group(&homes, spec).await;
+    result.unwrap();
+    let formed = node.manager.wait_for_cluster_formation(LIMIT).await;
+    let error = formed.unwrap_err().to_string();
+    assert!(error.contains("holds an application's commands"), "{error}");
+    assert_eq!(*homes[&1].machine.meta().state(), MetaState::default());
+    node.stop().await;
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::factory::{GroupFactory, ManagedFactory};
 use super::service::ControlService;
 use super::{RaftManager, Shared};
+use crate::cluster::join::foreign_log;
 use crate::cluster::operations::groups;
 use crate::cluster::{
     ChangeOptions, ChangeReport, ClusterRuntime, ClusterSpec, Membership, MetaGroup, MetaStartup,
@@ -59,6 +60,10 @@ impl RaftManager {
     /// [`ClusterError::OtherCluster`], are reported during formation. In that case, fix the cause
     /// and restart the process.
     ///
+    /// The meta group needs an ID of its own. If its log has the application's commands and no cluster
+    /// state, the node fails with [`ClusterError::MetaGroup`] before it proposes anything. To keep such a
+    /// group, pass it to [`ClusterSpec::taking_over`].
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the cluster may or may not have been started. It is safe to call
@@ -80,6 +85,7 @@ impl RaftManager {
         S: SnapshotIo + Clone,
     {
         spec.validate(self.transport().node_id().get())?;
+        spec.validate_takeovers(&group.name, group.id)?;
         let mut group = group;
         let unreadable = |error: std::io::Error| ClusterError::MetaGroup(error.to_string());
         let log = group.log.get_log_state().await.map_err(unreadable)?;
@@ -91,6 +97,15 @@ impl RaftManager {
             spec.validate_bootstrap(&group.name, group.id)?;
         }
 
+        let knows_cluster = self.transport().cluster_uid() != 0 || meta.state().uid != 0;
+        let undecodable = |error: std::io::Error| {
+            foreign_log::refusal(group.id.get(), &format!("has unreadable entries ({error})"))
+        };
+        let may_be_foreign = !knows_cluster
+            && foreign_log::has_commands(&log, &mut reader)
+                .await
+                .map_err(undecodable)?;
+
         let name = group.name.clone();
         let manager = self.clone();
         let start = async move {
@@ -100,6 +115,7 @@ impl RaftManager {
         let startup = MetaStartup {
             blank,
             last_log_index,
+            may_be_foreign,
             start: start.boxed(),
         };
         self.start_runtime(spec, meta, name, startup, factory)

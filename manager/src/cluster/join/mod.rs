@@ -9,6 +9,7 @@
 pub(crate) mod admission;
 pub(super) mod alone;
 mod first_contact;
+pub(crate) mod foreign_log;
 pub(super) mod identity;
 mod only_copy;
 
@@ -45,6 +46,8 @@ pub(crate) struct MetaStartup {
     pub(crate) blank: bool,
     /// The index of the last entry in the meta group's log.
     pub(crate) last_log_index: Option<u64>,
+    /// Whether the log has commands, although nothing else on this node knows of a cluster.
+    pub(crate) may_be_foreign: bool,
     /// A future that starts the meta group. It is boxed because only the application knows the
     /// group's types.
     pub(crate) start: BoxFuture<'static, Result<Arc<dyn MetaGroup>, StartGroupError>>,
