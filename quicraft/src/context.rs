@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use quicraft_manager::GroupName;
 
-use crate::micros::time_of;
+use crate::micros::{TIME_MAX, micros_of, time_of};
 
 /// The circumstances in which a command is applied, a timer fires or a state is upgraded. They are
 /// the same on every node, and whenever the log is replayed. May be cloned cheaply.
@@ -29,6 +29,33 @@ use crate::micros::time_of;
 ///         self.winners.push((context.time(), winner));
 ///     }
 /// }
+/// ```
+///
+/// # Unit tests
+///
+/// To test a state machine without a cluster, build a context and call its methods directly:
+///
+/// ```
+/// use std::time::{Duration, SystemTime};
+///
+/// use quicraft::{Context, StateMachine};
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Lease { expires: Option<SystemTime> }
+/// # impl StateMachine for Lease {
+/// #     type Command = ();
+/// #     type Response = ();
+/// #     fn apply_with_context(&mut self, (): (), context: &Context) {
+/// #         let seconds = if context.release() < 2 { 10 } else { 30 };
+/// #         self.expires = Some(context.time() + Duration::from_secs(seconds));
+/// #     }
+/// # }
+///
+/// let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_900_000_000);
+/// let context = Context::default().with_time(now).with_release(2);
+///
+/// let mut lease = Lease::default();
+/// lease.apply_with_context((), &context);
+/// assert_eq!(lease.expires, Some(now + Duration::from_secs(30)));
 /// ```
 #[derive(Clone, Debug)]
 pub struct Context {
@@ -53,7 +80,9 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A placeholder for a field that [`observe`](crate::StateMachine::observe) fills in.
+/// Returns a context with the index 0, the release 0, and the start of 1970 as its time. It serves
+/// as the start of [a context for a unit test](Context#unit-tests), and as a placeholder for a field
+/// that [`observe`](crate::StateMachine::observe) fills in.
 impl Default for Context {
     fn default() -> Self {
         Self {
@@ -68,6 +97,28 @@ impl Default for Context {
 }
 
 impl Context {
+    /// Sets the [time](Self::time), for a [unit test](Context#unit-tests). It is rounded up to a
+    /// microsecond, and limited to the years 1970 to 9999.
+    #[must_use]
+    pub fn with_time(mut self, time: SystemTime) -> Self {
+        self.time = micros_of(time).min(TIME_MAX);
+        self
+    }
+
+    /// Sets the [release](Self::release), for a [unit test](Context#unit-tests).
+    #[must_use]
+    pub const fn with_release(mut self, release: u64) -> Self {
+        self.release = release;
+        self
+    }
+
+    /// Sets the [log index](Self::index), for a [unit test](Context#unit-tests).
+    #[must_use]
+    pub const fn with_index(mut self, index: u64) -> Self {
+        self.index = index;
+        self
+    }
+
     /// Returns the name of the shard, such as `counters/7`.
     pub fn shard(&self) -> &GroupName {
         &self.shard
@@ -134,5 +185,27 @@ impl Context {
             return None;
         }
         Some(time_of(self.restored_at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn built_context_has_the_chosen_values_within_the_range_of_times() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_900_000_000);
+        let context = Context::default()
+            .with_time(now)
+            .with_release(2)
+            .with_index(7);
+        assert_eq!(context.time(), now);
+        assert_eq!(context.release(), 2);
+        assert_eq!(context.index(), 7);
+
+        let too_late = time_of(TIME_MAX) + Duration::from_micros(1);
+        assert_eq!(context.with_time(too_late).fencing_token(), TIME_MAX);
     }
 }
