@@ -331,6 +331,11 @@ pub(crate) enum Problem {
     #[error("shard {shard} already has {limit} waiters on this node; wait for fewer conditions")]
     TooManyWaiters { shard: GroupName, limit: usize },
     #[error(
+        "node {node} is cut off from the majority, and sees no changes to shard {shard}; wait on \
+         another node"
+    )]
+    CutOff { shard: GroupName, node: u64 },
+    #[error(
         "this node's copy of shard {shard} has reached only index {reached} instead of {index}; \
          try another node, and check that the index is from this shard and not from before a restore"
     )]
@@ -379,6 +384,7 @@ impl From<Problem> for Error {
             | Problem::Overdue { .. }
             | Problem::ReleaseNotActive { .. }
             | Problem::TooManyWaiters { .. }
+            | Problem::CutOff { .. }
             | Problem::Behind { .. } => ErrorKind::Unavailable,
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
             Problem::Unencodable { .. }

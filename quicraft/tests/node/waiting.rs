@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quicraft::transport::internal::raft_limits::{APPEND_COMMIT_DELAY_MAX, APPEND_LOAD_REQUESTS};
-use quicraft::{Error, ErrorKind, Node};
+use quicraft::{Error, ErrorKind, Node, Shard};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -15,9 +15,18 @@ use crate::{Counters, PATIENCE, assert_error, cluster, increment, leader, purge_
 /// Starts `waiters` tasks that wait until the counter `a` has reached `count`, and returns once
 /// each has checked it.
 async fn wait_for(node: &Node, count: u64, waiters: u32) -> Vec<JoinHandle<Result<u64, Error>>> {
+    wait_on(shard(node, "a"), count, waiters).await
+}
+
+/// Works like [`wait_for`], with a given handle.
+async fn wait_on(
+    shard: Shard<Counters>,
+    count: u64,
+    waiters: u32,
+) -> Vec<JoinHandle<Result<u64, Error>>> {
     let checked = Arc::new(Semaphore::new(0));
     let spawn = |_| {
-        let (shard, mut checked) = (shard(node, "a"), Some(Arc::clone(&checked)));
+        let (shard, mut checked) = (shard.clone(), Some(Arc::clone(&checked)));
         let find = move |state: &Counters| {
             checked.take().inspect(|permits| permits.add_permits(1));
             state.0.get("a").copied().filter(|&value| value >= count)
@@ -163,5 +172,35 @@ async fn local_read_needs_no_majority_and_waits_for_a_write_on_another_node() {
     cluster.heal();
     let fresh = there.read_local(here.acknowledged_index(), count).await;
     assert_eq!(fresh.unwrap().0, 2);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_that_requires_a_leader_fails_only_on_the_node_that_is_cut_off() {
+    let mut cluster = cluster(3).await;
+    // The old leader is cut off first, and then a follower of its successor.
+    for count in [1, 2] {
+        let leading = leader(cluster.node(1), "a").await;
+        let isolated = if count == 1 { leading } else { leading % 3 + 1 };
+        let other = cluster.node(isolated % 3 + 1).clone();
+        let strict = |node: &Node| shard(node, "a").require_leader();
+        let failing = wait_on(strict(cluster.node(isolated)), count, 1).await;
+        let connected = wait_on(strict(&other), count, 1).await;
+        let patient = wait_for(cluster.node(isolated), count, 1).await;
+
+        cluster.partition([isolated]);
+        for task in failing {
+            let error = timeout(PATIENCE, task).await.unwrap().unwrap().unwrap_err();
+            assert_error(&error, ErrorKind::Unavailable, "is cut off");
+        }
+        increment(&other, "a").await;
+        assert_found(connected, count).await;
+        cluster.heal();
+        assert_found(patient, count).await;
+        // The node learns slightly later that it is no longer cut off.
+        let mut groups = cluster.node(isolated).manager().groups_without_quorum();
+        let healed = groups.wait_for(Vec::is_empty);
+        drop(timeout(PATIENCE, healed).await.unwrap());
+    }
     cluster.shutdown().await.unwrap();
 }

@@ -75,6 +75,24 @@ async fn waiting_query_survives_a_failover_and_the_move_of_its_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn waiting_query_that_requires_a_leader_fails_with_and_without_a_replica() {
+    let (mut cluster, replica, outsider) = five_nodes().await;
+    let waiters = [replica, outsider].map(|id| {
+        let shard = shard(cluster.node(id), "a").require_leader();
+        tokio::spawn(async move { shard.wait_for_answer("a".to_owned()).await })
+    });
+    // A request that starts later gives the queries time to begin their wait.
+    increment(cluster.node(outsider), "b").await;
+
+    cluster.partition([replica, outsider]);
+    for waiter in waiters {
+        let error = timeout(PATIENCE / 2, waiter).await.unwrap().unwrap();
+        assert_error(&error.unwrap_err(), ErrorKind::Unavailable, "is cut off");
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures idle traffic for two minutes"]
 async fn thousand_waiting_queries_add_little_idle_traffic() {
     let (cluster, _, outsider) = five_nodes().await;

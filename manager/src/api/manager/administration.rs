@@ -232,6 +232,13 @@ impl RaftManager {
         self.monitor().bypassed.subscribe()
     }
 
+    /// Returns a watch of the groups for which the health report says `no_quorum`, sorted by name. The
+    /// list is updated twice per second.
+    #[doc(hidden)]
+    pub fn groups_without_quorum(&self) -> watch::Receiver<Vec<GroupName>> {
+        self.monitor().without_quorum.subscribe()
+    }
+
     /// Asks `node`, which may be this node, for the reasons in its health report that need an
     /// operator's attention. Returns `None` if the node does not respond by `deadline`.
     ///

@@ -58,6 +58,8 @@ pub(crate) struct Monitor {
     is_almost_full: AtomicBool,
     /// The groups whose local replicas cannot serve, although another replica can.
     pub(crate) bypassed: watch::Sender<BTreeSet<GroupName>>,
+    /// The groups whose local replicas have no contact with a leader that has a quorum.
+    pub(crate) without_quorum: watch::Sender<Vec<GroupName>>,
     state: Mutex<State>,
 }
 
@@ -119,6 +121,7 @@ impl Monitor {
             is_any_low: AtomicBool::new(false),
             is_almost_full: AtomicBool::new(false),
             bypassed: watch::Sender::default(),
+            without_quorum: watch::Sender::default(),
             state: Mutex::new(State {
                 assessor: Assessor::new(me, grace),
                 disks: Vec::new(),
@@ -432,6 +435,10 @@ impl Monitor {
             if !may_confine || is_stalled(&health) {
                 health.is_confined = false;
             }
+        }
+
+        if *self.without_quorum.borrow() != groups.no_quorum {
+            self.without_quorum.send_replace(groups.no_quorum.clone());
         }
 
         let disk = Disk::new(is_stalled(&health), state.is_low());

@@ -239,6 +239,7 @@ impl Set {
             scope: Arc::new(scope),
             number: 0,
             timeout: self.timeout,
+            requires_leader: false,
         }
     }
 
