@@ -161,6 +161,10 @@ pub struct NodeSeen {
     pub fault: Option<String>,
     /// Whether an operation is removing or replacing the node.
     pub is_departing: bool,
+    /// Whether the node is a [read replica](RaftManager::add_read_replica). It is serialized only if
+    /// it is `true`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_replica: bool,
     /// Whether the node that served the overview has no link to this node, although another has.
     pub is_hidden: bool,
     /// The peers to which the node needs a link, but has none.
@@ -284,6 +288,12 @@ impl Overview {
     /// Returns the nodes that have responded, including the one that served this overview.
     pub(crate) fn responding_nodes(&self) -> impl Iterator<Item = &NodeSeen> {
         self.nodes.iter().filter(|node| node.is_responding())
+    }
+
+    /// Returns the number of nodes that are not read replicas.
+    pub(crate) fn possible_voters(&self) -> usize {
+        let nodes = self.nodes.iter();
+        nodes.filter(|node| !node.is_read_replica).count()
     }
 
     /// Asks every node for its state and its health, and summarizes the responses that arrive by
@@ -513,6 +523,7 @@ impl NodeSeen {
             is_restarting: view.is_restarting,
             fault: view.fault.clone(),
             is_departing: is_departing(view.node, state),
+            is_read_replica: state.is_read_replica(view.node),
             is_hidden: report.is_none() && is_hidden(view.node, &status.nodes),
             unlinked,
             timing,

@@ -115,7 +115,13 @@ fn headline(overview: &Overview, effects: &Effects) -> (Severity, String) {
         _ => format!("all {groups} groups are served"),
     };
     let Some(worst) = effects.worst() else {
-        let nodes = count(overview.nodes.len(), "node", "nodes");
+        let voters = overview.possible_voters();
+        let read_replicas = overview.nodes.len() - voters;
+        let mut nodes = count(voters, "node", "nodes");
+        if read_replicas > 0 {
+            nodes += " and ";
+            nodes += &count(read_replicas, "read replica", "read replicas");
+        }
         return (Severity::Ok, format!("{served} by {nodes}"));
     };
     let text = match worst {

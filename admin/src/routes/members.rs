@@ -73,6 +73,18 @@ pub(super) async fn add(
     Ok(Changed::of(&report))
 }
 
+pub(super) async fn add_read_replica(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    body: Body<NewNode>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(new) = body?;
+    let record = new.record(&context)?;
+    let options = context.change_options(&headers)?;
+    let report = context.manager.add_read_replica(record, &options).await?;
+    Ok(Changed::of(&report))
+}
+
 pub(super) async fn remove(
     State(context): State<Context>,
     node: Result<Path<u64>, PathRejection>,

@@ -44,6 +44,7 @@ pub(crate) fn router(context: Context, access: Access) -> Router {
     let mut changes = Router::new()
         .route("/admin/nodes", post(members::add))
         .route("/admin/nodes/{node}", delete(members::remove))
+        .route("/admin/read-replicas", post(members::add_read_replica))
         .route("/admin/replace", post(members::replace))
         .route("/admin/address", post(members::address))
         .route("/admin/zone", post(members::zone))

@@ -18,7 +18,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if the ID or the address is in use, if this node's
+    /// Returns an error if the ID or the address is in use, if the node is a
+    /// [read replica](Node::add_read_replica), if this node's
     /// [member list](crate::NodeBuilder::members) has only the node itself, or if the change does not
     /// finish. See [changing the cluster](Node#changing-the-cluster).
     pub async fn add_node(&self, id: u64, address: impl ToString) -> Result<(), Error> {
@@ -31,6 +32,39 @@ impl Node {
             let options = change_options();
             self.manager()
                 .add_node(record, GroupSelection::All, &options)
+                .await?;
+            Ok(())
+        })
+    }
+
+    /// Adds a node that has a replica of every shard, but never votes or leads, and waits until it has
+    /// joined. Start the new node as for [`Node::add_node`].
+    ///
+    /// A read replica serves reads, queries and waits from its own copy, and forwards proposals. No
+    /// write waits for it, and it adds no fault tolerance. It also gets the shards that are created
+    /// later, and those with a [replication factor](crate::NodeBuilder::replicas), in addition to
+    /// their voters. It may still be copying shards when the call returns, so wait until it is
+    /// [ready](Node::wait_until_ready). Its [replacement](Node::replace_node) is a read replica too.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error of the kind [`Rejected`](crate::ErrorKind::Rejected) if the node is already in
+    /// the cluster as a voter, or if the cluster has not [switched](Node::activate_release) to protocol
+    /// version 10. Otherwise see [`Node::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [changing the cluster](Node#changing-the-cluster).
+    pub async fn add_read_replica(&self, id: u64, address: impl ToString) -> Result<(), Error> {
+        let record = NodeRecord::new(id, [address.to_string()]);
+        self.add_without_vote(record).await
+    }
+
+    fn add_without_vote(&self, record: NodeRecord) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_all_declared()?;
+            self.manager()
+                .add_read_replica(record, &change_options())
                 .await?;
             Ok(())
         })

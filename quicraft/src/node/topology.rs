@@ -26,6 +26,8 @@ pub struct Member {
     pub zone: Option<Zone>,
     /// Whether the node is joining, has joined, or is leaving.
     pub state: NodeStanding,
+    /// Whether the node is a [read replica](crate::Node::add_read_replica).
+    pub is_read_replica: bool,
 }
 
 impl Topology {
@@ -36,6 +38,7 @@ impl Topology {
                 addresses: entry.record.addresses.clone(),
                 zone: cluster.zone(entry.record.node).cloned(),
                 state: entry.standing,
+                is_read_replica: cluster.is_read_replica(entry.record.node),
             };
             members.insert(entry.record.node, member);
         }

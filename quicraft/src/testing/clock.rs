@@ -46,10 +46,13 @@ impl TestCluster {
     }
 
     /// Returns whether a majority of the members is running on the same side of the partition as `node`.
+    /// Read replicas do not count.
     fn reaches_majority(&self, node: &Node) -> bool {
-        let members = node.host().meta.state().admitted().count();
+        let cluster = node.host().meta.state();
+        let members = cluster.admitted().count() - cluster.read_replicas.len();
         let reachable = self
             .live_nodes()
+            .filter(|other| !cluster.is_read_replica(other.id()))
             .filter(|other| !self.are_partitioned(node.id(), other.id()))
             .count();
         2 * reachable > members

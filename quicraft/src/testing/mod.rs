@@ -371,13 +371,34 @@ impl TestCluster {
     ///
     /// Panics if no other node is running.
     pub async fn add_node(&mut self) -> Result<u64, Error> {
+        let (member, id) = self.start_new_node().await?;
+        member.add_node(id, self.member(id).address).await?;
+        Ok(id)
+    }
+
+    /// Starts a new node, adds it to the cluster as a read replica, and returns its ID.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::add_read_replica`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if no other node is running.
+    pub async fn add_read_replica(&mut self) -> Result<u64, Error> {
+        let (member, id) = self.start_new_node().await?;
+        member.add_read_replica(id, self.member(id).address).await?;
+        Ok(id)
+    }
+
+    /// Starts a new node. Returns a node that can add it, and its ID.
+    async fn start_new_node(&mut self) -> Result<(Node, u64), Error> {
         let Some(member) = self.nodes().next().cloned() else {
             panic!("no node is running");
         };
         let id = self.create_member()?;
         self.restart(id).await?;
-        member.add_node(id, self.member(id).address).await?;
-        Ok(id)
+        Ok((member, id))
     }
 
     /// Waits until the cluster has no [replicas left to move](Node::rebalancing).

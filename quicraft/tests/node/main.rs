@@ -27,6 +27,7 @@ mod new_commands;
 mod notes;
 mod placement;
 mod queries;
+mod read_replicas;
 mod releases;
 mod repair;
 mod replicas;

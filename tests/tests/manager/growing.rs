@@ -409,3 +409,50 @@ async fn node_that_bans_a_peer_early_does_not_consider_itself_removed() {
     cluster.all_formed().await;
     cluster.write(2, "entry").await;
 }
+
+/// Protocol rule M26: the default settings leave a cluster at protocol version 9.
+#[tokio::test(start_paused = true)]
+async fn learner_of_all_groups_learns_later_families_before_and_after_the_protocol_switch() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.begin(4).await;
+    let manager = cluster.manager(1);
+    let options = change();
+    let refused = manager.add_read_replica(cluster.record(4), &options).await;
+    assert_says(refused.unwrap_err(), "quicraft upgrade activate");
+    let added = manager.add_learner(cluster.record(4), GroupSelection::All, &options);
+    added.await.unwrap();
+
+    let assert_learns_family = async |shards: u32| {
+        let family = ShardFamily::new("orders", shards).unwrap();
+        manager.create_family(&family, soon()).await.unwrap();
+        until!(cluster.hosts(shards - 1).contains(&4));
+        let replica = cluster.replica_of(4, shards - 1);
+        until!(replica.status().voters == [1, 2, 3] && replica.status().learners == [4]);
+    };
+    assert_learns_family(2).await;
+    manager.activate_release(soon()).await.unwrap();
+    assert!(manager.cluster_state().unwrap().is_read_replica(4));
+    assert_learns_family(3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_replica_that_is_down_does_not_delay_a_new_family() {
+    let spec = ManagedSpec::new(1..=3, 1).with_manager(|config| config.activates_releases = true);
+    let mut cluster = ManagedCluster::formed(spec).await;
+    cluster.begin(4).await;
+    let options = change();
+    let added = cluster
+        .manager(1)
+        .add_read_replica(cluster.record(4), &options);
+    added.await.unwrap();
+
+    cluster.crash(4);
+    let family = ShardFamily::new("orders", 2).unwrap();
+    let (created, took) = timed(cluster.manager(1).create_family(&family, soon())).await;
+    created.unwrap();
+    assert!(took < ASK_TIMEOUT / 2, "{took:?}");
+
+    cluster.begin(4).await;
+    until!(cluster.hosts(1).contains(&4));
+    until!(cluster.replica_of(4, 1).status().learners == [4]);
+}

@@ -76,7 +76,13 @@ pub(crate) enum Command {
     ///
     /// If the node is already a member, this only adds its missing replicas. Leave the node running,
     /// and keep its data.
-    Add(NewNode),
+    Add {
+        #[command(flatten)]
+        new: NewNode,
+        /// Add a node that has a replica of every group, but never votes or leads
+        #[arg(long)]
+        read_replica: bool,
+    },
     /// Permanently remove nodes, after moving their replicas
     Remove {
         /// IDs of the nodes

@@ -59,12 +59,35 @@ fn describe_node(overview: &Overview, id: u64) -> String {
     }
 }
 
-/// Adds a node, and then removes the node `old` if there is one.
-pub(crate) async fn add(session: &Session, old: Option<u64>, new: NewNode) -> Result<(), Failure> {
+/// The purpose for which a node is added.
+#[derive(Clone, Copy)]
+pub(crate) enum Addition {
+    Voter,
+    ReadReplica,
+    /// The node gets the roles of the node `old`, which is then removed.
+    Replacement {
+        old: u64,
+    },
+}
+
+pub(crate) async fn add(
+    session: &Session,
+    addition: Addition,
+    new: NewNode,
+) -> Result<(), Failure> {
     let node = new.node;
     let record = json!({ "node": node, "raft": new.address, "http": new.http });
-    let request = match old {
-        Some(old) => {
+    let add_at = |path| Request {
+        method: Method::POST,
+        path,
+        body: record.clone(),
+        subject: format!("add node {node}"),
+        late_result: unchanged(node),
+    };
+    let request = match addition {
+        Addition::Voter => add_at("/admin/nodes"),
+        Addition::ReadReplica => add_at("/admin/read-replicas"),
+        Addition::Replacement { old } => {
             confirm_removal(session, &[old]).await?;
             Request {
                 method: Method::POST,
@@ -74,19 +97,13 @@ pub(crate) async fn add(session: &Session, old: Option<u64>, new: NewNode) -> Re
                 late_result: unchanged(node),
             }
         }
-        None => Request {
-            method: Method::POST,
-            path: "/admin/nodes",
-            body: record,
-            subject: format!("add node {node}"),
-            late_result: unchanged(node),
-        },
     };
     let added = carry_out(session, request).await?;
 
-    let mut text = match old {
-        Some(old) => format!("Node {node} has replaced node {old}."),
-        None => format!("Node {node} has joined the cluster."),
+    let mut text = match addition {
+        Addition::Voter => format!("Node {node} has joined the cluster."),
+        Addition::ReadReplica => format!("Node {node} has joined the cluster as a read replica."),
+        Addition::Replacement { old } => format!("Node {node} has replaced node {old}."),
     };
     if let Ok(overview) = session.overview().await
         && !overview.rebalancing.is_done()

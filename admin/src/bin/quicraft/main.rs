@@ -23,6 +23,7 @@ use clap::Parser as _;
 use quicraft_admin::one_line;
 
 use self::arguments::{Arguments, Command, Rebalance, Shards, Zones};
+use self::changes::Addition;
 use self::session::{Failure, Session, printable};
 
 #[tokio::main(flavor = "current_thread")]
@@ -60,8 +61,17 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
         Command::Members => reports::members(session).await,
         Command::Groups => reports::groups(session).await,
         Command::Events => reports::events(session).await,
-        Command::Add(new) => changes::add(session, None, new).await,
-        Command::Replace { old, new } => changes::add(session, Some(old), new).await,
+        Command::Add { new, read_replica } => {
+            let addition = if read_replica {
+                Addition::ReadReplica
+            } else {
+                Addition::Voter
+            };
+            changes::add(session, addition, new).await
+        }
+        Command::Replace { old, new } => {
+            changes::add(session, Addition::Replacement { old }, new).await
+        }
         Command::Remove { nodes } => changes::remove(session, &nodes).await,
         Command::Drain { node, force } => changes::drain(session, node, force).await,
         Command::Operations => operations::show(session).await,

@@ -1,8 +1,8 @@
 //! The commands that only show the state of the cluster.
 
 use quicraft_admin::internal::overview::{Life, MemberSeen, NodeSeen, Overview, Role};
-use quicraft_manager::Labelled;
 use quicraft_manager::replication::{MoveStage, Rebalancing};
+use quicraft_manager::{Labelled, NodeStanding};
 use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -18,7 +18,12 @@ pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
 }
 
 pub(crate) fn state_of(node: &NodeSeen) -> String {
-    let membership = node.standing.as_ref().map_or("unknown", Labelled::label);
+    let is_member = node.standing == Some(NodeStanding::Member.into());
+    let membership = if is_member && node.is_read_replica {
+        "read replica"
+    } else {
+        node.standing.as_ref().map_or("unknown", Labelled::label)
+    };
     if node.silent.is_some() {
         format!("{membership}, unreachable")
     } else {

@@ -209,7 +209,7 @@ fn default_cause(
             "some groups have not elected a leader, although their nodes respond",
             "wait a few seconds; if this lasts, see docs/runbook/not-ready.md",
         ),
-        Effect::Degraded if verdict.factor > overview.nodes.len() => (
+        Effect::Degraded if verdict.factor > overview.possible_voters() => (
             "the cluster has fewer nodes than a replication factor",
             "add a node with `quicraft add`, or lower the factor with `quicraft replicas`",
         ),

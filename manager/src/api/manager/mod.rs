@@ -121,7 +121,7 @@ impl RaftManager {
             let directory = Directory::new(Arc::clone(&local), Weak::<Shared>::clone(shared));
             let nodes = {
                 let directory = directory.clone();
-                move || directory.admitted()
+                move || directory.timekeepers()
             };
             let clock = Arc::new(ClusterClock::new(local.transport.clone(), nodes));
             Shared {

@@ -61,8 +61,8 @@ impl MetaState {
         // Adding a node never takes a vote away, because that would reduce fault tolerance.
         if !is_new && self.is_recruitable(node) {
             return Err(MetaRefusal::Invalid(format!(
-                "node {node} is in the cluster as a voter; to make it a read replica, remove it, \
-                 and add it with a new ID and an empty data directory"
+                "node {node} is in the cluster as a voter; for a read replica, remove it and add a \
+                 node with a new ID"
             )));
         }
         self.read_replicas.insert(node);
@@ -73,8 +73,8 @@ impl MetaState {
     pub(super) fn check_may_vote(&self, node: u64) -> Result<(), MetaRefusal> {
         if self.is_read_replica(node) {
             return Err(MetaRefusal::Invalid(format!(
-                "node {node} is a read replica, which never votes; to make it a voter, remove it, \
-                 and add it with a new ID and an empty data directory"
+                "node {node} is a read replica, which never votes; add it as a read replica, or for a \
+                 voter, remove it and add a node with a new ID"
             )));
         }
         Ok(())

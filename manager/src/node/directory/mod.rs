@@ -45,12 +45,17 @@ impl Directory {
         Some(self.cluster()?.meta.state())
     }
 
-    /// Returns the admitted nodes, or none if there is no cluster.
-    pub(crate) fn admitted(&self) -> BTreeSet<u64> {
-        match self.state() {
-            Some(state) => state.admitted().map(|entry| entry.record.node).collect(),
-            None => BTreeSet::new(),
-        }
+    /// Returns the nodes whose clocks decide the cluster's time, or none if there is no cluster. Read
+    /// replicas are left out, so that their outage cannot delay a timer.
+    pub(crate) fn timekeepers(&self) -> BTreeSet<u64> {
+        let Some(state) = self.state() else {
+            return BTreeSet::new();
+        };
+        state
+            .admitted()
+            .map(|entry| entry.record.node)
+            .filter(|&node| !state.is_read_replica(node))
+            .collect()
     }
 
     /// Returns the sets of voters of `group`, whether or not this node hosts the group.

@@ -66,7 +66,7 @@ type Source = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 /// effect. The time may be behind the correct clocks by the delay of the network.
 pub struct ClusterClock {
     transport: TransportHandle,
-    /// Returns the cluster's admitted nodes, or none if there is no cluster.
+    /// Returns the nodes whose clocks count, or none if there is no cluster.
     nodes: Box<dyn Fn() -> BTreeSet<u64> + Send + Sync>,
     source: Mutex<Source>,
     started: Instant,

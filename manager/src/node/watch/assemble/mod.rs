@@ -435,12 +435,17 @@ fn zone_problems(meta: &MetaState) -> Vec<Problem> {
         .flat_map(|group| &group.policy.leader_zones)
         .collect();
     for zone in preferred {
-        let has_node = zones.nodes.values().any(|other| other == zone);
-        if !has_node {
-            problems.push(cluster_problem(format!(
-                "zone {zone} is preferred for leaders, but no node is in it"
-            )));
-        }
+        let mut nodes = zones.nodes.iter().filter(|&(_, other)| other == zone);
+        let lack = if nodes.clone().next().is_none() {
+            "no node is in it"
+        } else if nodes.all(|(&node, _)| meta.is_read_replica(node)) {
+            "it has only read replicas"
+        } else {
+            continue;
+        };
+        problems.push(cluster_problem(format!(
+            "zone {zone} is preferred for leaders, but {lack}"
+        )));
     }
     problems
 }
