@@ -57,6 +57,14 @@ fn reports_have_the_recorded_output() {
 }
 
 #[test]
+fn members_are_shown_as_read_replicas() {
+    let marked = r#""is_read_replica": true, "is_departing""#;
+    let overview = OVERVIEW.replace(r#""is_departing""#, marked).leak();
+    let output = output_for("members", overview);
+    assert!(output.contains("read replica"), "{output}");
+}
+
+#[test]
 fn recorded_facts_have_the_recorded_diagnosis() {
     let response = DiagnosedOverview::new(serde_json::from_str(OVERVIEW).unwrap());
     let json = serde_json::to_string_pretty(&response).unwrap();

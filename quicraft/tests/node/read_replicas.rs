@@ -44,21 +44,24 @@ async fn read_replica_serves_reads_and_learns_shards_that_are_created_while_it_i
             .shards::<Counters>("everywhere", 2)
             .shards::<Counters>("spread", 2)
             .replicas("spread", 2)
+            .named_shards::<Counters>("tenants")
     };
     cluster.upgrade(declare).await.unwrap();
     cluster.kill(reader).await.unwrap();
     for name in ["everywhere", "spread"] {
         cluster.node(1).create_shards(name).await.unwrap();
     }
+    let tenants = cluster.node(1).named_shards::<Counters>("tenants").unwrap();
+    tenants.with_timeout(PATIENCE).create("acme").await.unwrap();
     cluster.restart(reader).await.unwrap();
-    assert_only_learns(cluster.node(reader), 7).await;
+    assert_only_learns(cluster.node(reader), 8).await;
 
     // The read replica takes over no vote, although `spread` and `meta` could use one.
     cluster.node(1).set_replicas("spread", 3).await.unwrap();
     cluster.node(1).remove_node(3).await.unwrap();
     cluster.stop(3).await.unwrap();
     cluster.wait_until_balanced().await.unwrap();
-    assert_only_learns(cluster.node(reader), 7).await;
+    assert_only_learns(cluster.node(reader), 8).await;
     cluster.shutdown().await.unwrap();
 }
 
