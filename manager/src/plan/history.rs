@@ -150,6 +150,8 @@ pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::MetaTypes;
+    use crate::data::backup::decode;
 
     /// A term and an index.
     pub(crate) type Id = (u64, u64);
@@ -188,6 +190,28 @@ pub(crate) mod tests {
         assert_eq!(rank(&abandoned), [2, 1, 0]);
         let recent = [replica((4, 18)), replica((4, 18)), backup((12, 19))];
         assert_eq!(rank(&recent), [0, 0, 2]);
+    }
+
+    /// A repair by 0.1.5 raised the term only by one, so the abandoned history may have a higher term.
+    #[test]
+    fn backup_that_a_fork_of_0_1_5_abandoned_ranks_below_the_replica() {
+        // The heads in the layout of 0.1.5. The backup's snapshot ends at index 19 in term 12, and the
+        // replica's at index 69 in term 4.
+        const BACKUP: &[u8] = b"\x00\x84\xa4term\x0c\
+            \xa8snapshot\x82\xa9leader_id\x82\xa4term\x0c\xa7node_id\x01\xa5index\x13\
+            \xaamembership\x82\xa6log_id\xc0\xaamembership\x82\xa7configs\x90\xa5nodes\x80\
+            \xa4last\x82\xa9leader_id\x82\xa4term\x0c\xa7node_id\x01\xa5index\x13";
+        const REPLICA: &[u8] = b"\x00\x84\xa4term\x04\
+            \xa8snapshot\x82\xa9leader_id\x82\xa4term\x04\xa7node_id\x03\xa5index\x45\
+            \xaamembership\x82\xa6log_id\xc0\xaamembership\x82\xa7configs\x90\xa5nodes\x80\
+            \xa4last\x82\xa9leader_id\x82\xa4term\x04\xa7node_id\x03\xa5index\x45";
+
+        let history = |bytes| decode::<RaftHead<MetaTypes>>(bytes).unwrap().history();
+        let sources = [
+            Source::Replica(history(REPLICA)),
+            Source::Backup(history(BACKUP)),
+        ];
+        assert_eq!(rank(&sources), [1, 0]);
     }
 
     #[test]

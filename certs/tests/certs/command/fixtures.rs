@@ -53,3 +53,31 @@ fn record_of_each_release_revokes_the_certificate_that_it_issued() {
         assert_eq!(crl["number"], crl_number + 1, "{version}");
     }
 }
+
+/// The record as `ca adopt` of 0.1.5 writes it, if the CRL lists one certificate.
+const ADOPTED_RECORD_OF_0_1_5: &str = r#"{
+  "version": 1,
+  "cluster": "kv.example",
+  "authority": "e363310901df36abb34948d700862ac481e37bd848353c8d9d21fac767e4bb81",
+  "crl_number": 1,
+  "certificates": [
+    {
+      "serial": "79FE51B3E9F601442D1AAA3617BF64D3",
+      "node": 0,
+      "not_before": 0,
+      "not_after": 0,
+      "key_hash": "",
+      "revoked": 1798943092
+    }
+  ]
+}"#;
+
+#[test]
+fn record_that_0_1_5_made_from_a_crl_counts_as_incomplete() {
+    let dir = Workdir::empty();
+    take_over(&dir, serde_json::from_str(ADOPTED_RECORD_OF_0_1_5).unwrap());
+    dir.ok(&format!(
+        "node issue --cluster kv.example --id 2 {CA} --out two"
+    ));
+    dir.warned(&format!("revoke --id 2 {CA}"), "has lost certificates");
+}

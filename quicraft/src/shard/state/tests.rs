@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::entry::{Fingerprint, Request, Stamp, Time, decode, encode_response};
 use super::super::pace::Reading;
+use super::super::payload::Payload;
 use super::*;
 use crate::micros::time_of;
 
@@ -264,6 +265,25 @@ fn paced(command: &Command, time: u64, ids_max: Option<u64>) -> Command {
         stamp,
         ..parts
     })
+}
+
+#[test]
+fn stamp_in_format_2_is_ignored_after_an_entry_in_format_3() {
+    // Command 2 of client 7, with the time 200.
+    const HEADER_IN_FORMAT_2: &[u8] = &[3, 0, 0, 0, 0, 0, 0, 0, 7, 0, 2, 0, 4, 200];
+    let value = encode_response(&()).unwrap();
+    let old = || Command::Shard(Payload::concat(&[HEADER_IN_FORMAT_2, &value]));
+
+    let mut state = empty_of::<Calls>(0);
+    state.apply(1, old()).unwrap();
+    assert_eq!(state.context.time, 200);
+
+    let mut state = empty_of::<Calls>(0);
+    state
+        .apply(1, paced(&command(1, 1, 0, &value), 100, None))
+        .unwrap();
+    state.apply(2, old()).unwrap();
+    assert_eq!(state.context.time, 101);
 }
 
 #[test]
