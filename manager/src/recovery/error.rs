@@ -87,6 +87,17 @@ pub enum RecoveryError {
     /// The application [cannot run](super::StoppedNode::with_check) the groups in the data.
     #[error("nothing was changed, because this node is not configured for the groups in the data")]
     OtherGroups(#[source] FactoryError),
+    /// The data has a group of a family that the application no longer has.
+    #[error(
+        "nothing was changed, because the data has the shard {group}, which this node does not \
+         declare; declare the shards {family:?} again, or give up their data with `--discard \
+         {family}` or discard_shards",
+        family = group.family()
+    )]
+    Undeclared {
+        /// The group's name.
+        group: GroupName,
+    },
     /// A group's data is damaged or missing, or the application cannot apply it or snapshot it. To
     /// continue without that data, [discard](super::StoppedNode::discard) the group.
     #[error(

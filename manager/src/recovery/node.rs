@@ -28,6 +28,8 @@ type Opening = BoxFuture<'static, Result<StoppedGroup, FactoryError>>;
 
 type GroupCheck = dyn Fn(&BTreeSet<GroupName>) -> Result<(), FactoryError> + Send;
 
+type Declares = dyn Fn(&str) -> bool + Send;
+
 /// A group whose storage has been opened.
 pub(super) struct OpenGroup {
     pub(super) group: StoppedGroup,
@@ -65,6 +67,8 @@ pub struct StoppedNode {
     groups: BTreeMap<u64, OpenGroup>,
     pub(super) storage: Option<Box<dyn RecoveryStorage>>,
     pub(super) check: Option<Box<GroupCheck>>,
+    /// Returns whether the application has a family. `None` if it runs any group.
+    declares: Option<Box<Declares>>,
     /// The groups whose data the operator has given up.
     pub(super) discarded: BTreeSet<GroupName>,
     /// The IDs of the groups whose replica is outvoted, or has a digest that fails.
@@ -138,6 +142,7 @@ impl StoppedNode {
             groups: BTreeMap::from([(meta_id, OpenGroup { group, head })]),
             storage: None,
             check: None,
+            declares: None,
             discarded: BTreeSet::new(),
             unusable: BTreeMap::new(),
         })
@@ -160,6 +165,39 @@ impl StoppedNode {
     ) -> Self {
         self.check = Some(Box::new(check));
         self
+    }
+
+    /// Sets the families that the application has. The groups of any other family have to be
+    /// [discarded](Self::discard), one by one or by the family's name, and are then left out of the new
+    /// cluster. This method is for Quicraft's other crates and is not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_families(mut self, declares: impl Fn(&str) -> bool + Send + 'static) -> Self {
+        self.declares = Some(Box::new(declares));
+        self
+    }
+
+    /// Returns whether the application no longer has the family of the group `name`.
+    pub(super) fn is_undeclared(&self, name: &GroupName) -> bool {
+        let Some(declares) = &self.declares else {
+            return false;
+        };
+        *name != self.meta_name && !declares(name.family())
+    }
+
+    /// Fails if the group `name` is undeclared, unless it or its whole family is discarded.
+    pub(super) fn check_declared(&mut self, name: &GroupName) -> Result<(), RecoveryError> {
+        if !self.is_undeclared(name) || self.discarded.contains(name) {
+            return Ok(());
+        }
+        let family = GroupName::single(name.family());
+        if !family.is_ok_and(|family| self.discarded.contains(&family)) {
+            return Err(RecoveryError::Undeclared {
+                group: name.clone(),
+            });
+        }
+        self.discarded.insert(name.clone());
+        Ok(())
     }
 
     /// Gives up the survivors' data of `groups`, so that the other groups can be saved. The `meta`
@@ -292,6 +330,7 @@ impl StoppedNode {
         name: &GroupName,
         id: u64,
     ) -> Result<GroupHead, RecoveryError> {
+        self.check_declared(name)?;
         if self.discarded.contains(name) {
             self.unusable.insert(id, Unusable::given_up(name));
         }

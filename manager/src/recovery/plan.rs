@@ -149,6 +149,12 @@ impl Recovery {
         let mut imports = BTreeMap::new();
         let mut kept = Vec::new();
         for ((name, id), copies) in self.copies(&mut node).await? {
+            node.check_declared(&name)?;
+            if node.is_undeclared(&name) {
+                groups.push(self.describe(&node, name, id, &copies, None, &outdated_files));
+                continue;
+            }
+
             let found = self.found(&node, id, &copies);
             let newest = newest(&mut node, &name, id, &found).await?;
             let chosen = newest.and_then(|position| copies.get(position));
@@ -692,13 +698,14 @@ impl RecoveryPlan {
         done(RecoveryAction::ApplyLog, Some(&meta_name));
 
         let old = node.meta.state();
-        let mut new = if recovery.is_restore {
+        let new = if recovery.is_restore {
             let heads = recovery.files.iter().flat_map(|file| &file.heads);
             let listed = heads.map(|head| head.group.id).collect();
             state::restored(&old.with_named_shards(&listed), &recovery.spec)?
         } else {
             state::recovered(&old, &recovery.spec, &self.report.survivors)?
         };
+        let mut new = state::without_groups(new, &|name| node.is_undeclared(name))?;
         new.uid = self.journal.uid;
         let own = match new.nodes.get(&me) {
             Some(entry) if old.uid != 0 => &entry.record,

@@ -85,6 +85,10 @@ impl NodeBuilder {
     /// An [export](Self::export) leaves these shards out. A [recovery](Self::recover) **deletes**
     /// them from this node, and ignores their copies in exports. In a recovery or a
     /// [restore](Self::restore), they continue from a backup that has them, or else start empty.
+    ///
+    /// If the data has a set of shards that this builder does not declare, those shards must be
+    /// discarded, and the new cluster does not have them. For such a set, its name without a number
+    /// stands for all of its shards.
     pub fn discard_shards(mut self, shards: impl IntoIterator<Item = GroupName>) -> Self {
         self.discarded.extend(shards);
         self
@@ -99,7 +103,8 @@ impl NodeBuilder {
     /// # Errors
     ///
     /// Returns an error if the directory already has data, or if the backup is damaged, belongs to
-    /// a cluster with another name, or lacks a shard that is not [discarded](Self::discard_shards).
+    /// a cluster with another name, or has a missing or undeclared shard that is not
+    /// [discarded](Self::discard_shards).
     pub async fn restore(&self, backup: impl AsRef<Path>) -> Result<(), Error> {
         self.restore_from(backup.as_ref()).await
     }
@@ -250,6 +255,10 @@ impl NodeBuilder {
             .with_check({
                 let host = Arc::clone(&host);
                 move |names| Ok(host.families.check_names(names)?)
+            })
+            .with_families({
+                let host = Arc::clone(&host);
+                move |name| host.families.declares(name)
             })
             .with_storage(Factory(Arc::clone(&host)))
             .discard(self.discarded.iter().cloned());
