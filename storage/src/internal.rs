@@ -2,9 +2,11 @@
 //! and any release may change it.
 
 pub use crate::disk_space::DiskSpace;
+pub use crate::log_store::stopped::StoppedLogs;
 pub use crate::machine::ReadError;
 pub use crate::pacer::Pacer;
 pub use crate::runner::SimulatedWork;
+pub use crate::stopped::StoppedStorage;
 
 pub mod limits {
     pub use crate::limits::SNAPSHOT_SYNC_BYTES;

@@ -72,6 +72,7 @@ mod shield;
 mod short_work;
 mod snapshot;
 mod snapshot_errors;
+mod stopped;
 mod storage;
 mod usage;
 

@@ -23,6 +23,10 @@ use crate::runner::{Runner, SimulatedWork};
 use crate::snapshot::{LOCK, SnapshotDirectory};
 use crate::{Checkpoint, Machine, State, StorageError};
 
+/// The names of the two subdirectories.
+pub(crate) const LOG: &str = "log";
+pub(crate) const SNAPSHOTS: &str = "snapshots";
+
 /// The logs and snapshots of all groups of a node. May be cloned to obtain another handle to the
 /// same storage.
 ///
@@ -44,12 +48,12 @@ impl Storage {
         directory: impl AsRef<Path>,
         mut options: LogStoreOptions,
     ) -> Result<Self, StorageError> {
-        let path = directory.as_ref().join("snapshots");
+        let path = directory.as_ref().join(SNAPSHOTS);
         // The log is created first, so it cannot be missing if the snapshot directory exists.
         if path.is_dir() {
             options.must_exist = true;
         }
-        let log = LogStore::open(directory.as_ref().join("log"), options)?;
+        let log = LogStore::open(directory.as_ref().join(LOG), options)?;
 
         let failed = |action| StorageError::io(action, &path);
         create_directory(&path).map_err(failed("create"))?;
@@ -65,7 +69,7 @@ impl Storage {
         let parent = Anchor::open(directory.as_ref()).map_err(failed("open"))?;
         let storage = Self::new(
             log,
-            parent.disk("snapshots"),
+            parent.disk(SNAPSHOTS),
             Runner::BlockingPool(Arc::default()),
             Some(lock),
         )?;

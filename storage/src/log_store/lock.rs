@@ -1,9 +1,11 @@
 //! Locks a directory so that only one store can open it, and records which process holds the lock
 //! for use in error messages.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 
+use fs4::{FileExt, TryLockError};
 use quicraft_transport::internal::folder_lock::FolderLock;
 use sysinfo::System;
 
@@ -38,6 +40,36 @@ pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
     )
     .map_err(LogStoreError::io("write", path))?;
     Ok(lock)
+}
+
+/// Runs `read` while no store can open the directory, or fails if a store has it open. Unlike
+/// [`lock_folder`], this creates and changes no file.
+pub(super) fn while_closed<T>(
+    folder: &Path,
+    read: impl FnOnce() -> Result<T, LogStoreError>,
+) -> Result<T, LogStoreError> {
+    let path = folder.join(LOCK);
+    let file = match File::open(&path) {
+        Ok(file) => file,
+        // A copy of a directory may lack the file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return read(),
+        Err(error) => return Err(LogStoreError::from_io("lock", path, error)),
+    };
+    match FileExt::try_lock_shared(&file) {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            return Err(LogStoreError::InUse {
+                folder: folder.to_owned(),
+                holder: holder(folder),
+            });
+        }
+        Err(TryLockError::Error(error)) => return Err(LogStoreError::from_io("lock", path, error)),
+    }
+
+    let result = read();
+    // Closing the file would not be enough while another thread spawns a process.
+    drop(FileExt::unlock(&file));
+    result
 }
 
 /// Returns a best-effort description of the process that holds the lock.

@@ -1,8 +1,9 @@
 //! Creates, replaces and deletes the snapshot files in a directory.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -29,6 +30,20 @@ const ID: &str = "id";
 
 /// A random value that ties durable states to the logs and snapshots of one node.
 pub(crate) type StorageId = [u8; 16];
+
+/// Opens the snapshot of `group` in a `directory` that is not open, only for reading. Also returns the
+/// snapshot's metadata.
+pub(crate) fn open_stored(
+    directory: &Path,
+    group: GroupId,
+) -> io::Result<Option<(Contents, Vec<u8>)>> {
+    let path = directory.join(format!("{}{COMPLETE}", group.get()));
+    match File::open(&path) {
+        Ok(file) => Contents::open(Arc::new(file), path, group).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
 
 /// The directory that holds the snapshots of all groups.
 #[derive(Debug)]

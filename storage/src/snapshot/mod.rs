@@ -24,7 +24,7 @@ mod memory;
 mod transfer;
 
 pub use directory::Snapshots;
-pub(crate) use directory::{Draft, LOCK, SnapshotDirectory, StorageId, Suspicion};
+pub(crate) use directory::{Draft, LOCK, SnapshotDirectory, StorageId, Suspicion, open_stored};
 pub(crate) use file::{Contents, lacks_room};
 pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};
