@@ -1,6 +1,7 @@
 //! Re-exports what only Quicraft's own crates and tests need. Nothing here is part of the public API,
 //! and any release may change it.
 
+pub use crate::backup::input::Input;
 pub use crate::backup::output::is_standard_stream;
 pub use crate::routes::NamedShard;
 pub use quicraft_identity::internal::approximately;

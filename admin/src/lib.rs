@@ -53,7 +53,7 @@ pub use client::{Client, ClientError};
 pub use deadline::deadline_of;
 pub use refusal::Refusal;
 pub use server::{ServeError, Server};
-pub use task::{StoppedApplication, Task, TaskError};
+pub use task::{ShardArguments, StoppedApplication, Task, TaskError};
 pub use text::{confirm, millis, one_line};
 pub use {axum, clap};
 

@@ -1,4 +1,4 @@
-//! The subcommands that work on the data directory of a stopped node. They need the application's
+//! The subcommands that work on a backup or on a stopped node's data. They need the application's
 //! types, so they run in the application's own program.
 //!
 //! Results go to standard output. Progress goes to standard error.
@@ -14,7 +14,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use quicraft_manager::backup::BackupProgress;
 use quicraft_manager::recovery::{
     Recovery, RecoveryAction, RecoveryError, RecoveryPlan, RecoveryStep, StoppedNode,
@@ -26,7 +26,7 @@ use crate::text::confirm;
 
 type ApplicationError = Box<dyn Error + Send + Sync>;
 
-/// A subcommand that restores, recovers or exports a stopped node.
+/// A subcommand that restores, recovers or exports a stopped node, or that reads a backup or a log.
 ///
 /// A program that uses clap declares a field `#[command(subcommand)] task: Option<Task>`. Any other
 /// program calls [`Task::split`].
@@ -42,7 +42,8 @@ pub enum Task {
         /// Name of the cluster that the backup comes from, if different from this node's
         #[arg(long, value_name = "NAME")]
         from_cluster: Option<String>,
-        /// Group that a partial backup lacks, and that starts empty; repeat for each group
+        /// Group that a partial backup lacks, and that starts empty, or set of shards that this
+        /// program no longer declares; repeat for each one
         #[arg(long, value_name = "GROUP")]
         discard: Vec<GroupName>,
     },
@@ -68,6 +69,50 @@ pub enum Task {
         #[arg(long, value_name = "GROUP")]
         discard: Vec<GroupName>,
     },
+    /// Check that this program can load every shard of a backup. Starts no node, and needs no
+    /// certificate
+    CheckBackup {
+        /// The backup, or - for standard input
+        file: PathBuf,
+        /// Group or set of shards that a restore would discard; repeat for each one
+        #[arg(long, value_name = "GROUP")]
+        discard: Vec<GroupName>,
+    },
+    /// Print one shard of a backup as JSON. Without a shard, list the backup's shards
+    PrintBackup {
+        /// The backup, or - for standard input
+        file: PathBuf,
+        /// The shard to print.
+        #[command(flatten)]
+        shard: ShardArguments,
+    },
+    /// Print the commands in this stopped node's log, as one line of JSON each. Without a shard,
+    /// print those of all shards
+    PrintLog {
+        /// The shard to print.
+        #[command(flatten)]
+        shard: ShardArguments,
+    },
+}
+
+/// The arguments with which a [`Task`] selects one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[command(about = None, long_about = None)]
+#[non_exhaustive]
+pub struct ShardArguments {
+    /// SET/NUMBER, or only SET together with --key or --name
+    pub shard: Option<GroupName>,
+    /// Select the set's shard that is responsible for this key
+    #[arg(
+        long,
+        requires = "shard",
+        conflicts_with = "name",
+        allow_hyphen_values = true
+    )]
+    pub key: Option<String>,
+    /// Select the set's shard that has this name
+    #[arg(long, requires = "shard", allow_hyphen_values = true)]
+    pub name: Option<String>,
 }
 
 /// The reason why a [`Task`] has failed.
@@ -86,6 +131,13 @@ pub enum TaskError {
     /// The operator has not confirmed a recovery.
     #[error("the recovery was not confirmed, and nothing was changed; type yes, or pass --yes")]
     NotConfirmed,
+    /// The task reads the application's states or commands, so only `NodeBuilder::start_or_run` in the
+    /// `quicraft` crate can run it.
+    #[error(
+        "this program stores its own data, so it cannot run this subcommand; `quicraft verify` \
+         checks a backup"
+    )]
+    Unsupported,
 }
 
 /// The configuration and the data directory of a node that is not running.
@@ -165,6 +217,9 @@ impl Task {
                 Box::pin(recover(app, &with, yes, discard)).await
             }
             Self::Export { out, discard } => Box::pin(export(app, &out, discard)).await,
+            Self::CheckBackup { .. } | Self::PrintBackup { .. } | Self::PrintLog { .. } => {
+                Err(TaskError::Unsupported)
+            }
         }
     }
 }
@@ -182,8 +237,8 @@ async fn restore(
 ) -> Result<(), TaskError> {
     let input = Input::open(path, &mut app.inspector()).await?;
     let cluster = from_cluster.unwrap_or_else(|| app.cluster_name());
-    let restore = Recovery::restore(app.spec(), input.file.clone(), &cluster)?;
-    eprintln!("restoring {}", describe(input.file.summary()));
+    let restore = Recovery::restore(app.spec(), input.file().clone(), &cluster)?;
+    eprintln!("restoring {}", describe(input.file().summary()));
     let uid = with_node(app, discard, async |app, node| {
         run(app, restore.plan(node).await?).await
     })
@@ -208,7 +263,7 @@ async fn recover(
     for path in paths {
         inputs.push(Input::open(path, &mut app.inspector()).await?);
     }
-    let files = inputs.iter().map(|input| input.file.clone()).collect();
+    let files = inputs.iter().map(|input| input.file().clone()).collect();
     let recovery = Recovery::from_survivors(app.spec(), files)?;
     let uid = with_node(app, discard, async |app, node| {
         let plan = recovery.plan(node).await?;

@@ -8,6 +8,7 @@ pub use crate::api::state_copy::StateNotCopied;
 pub use crate::cluster::named::{Creation, Seed};
 pub use crate::cluster::{GroupActed, NodeActed};
 pub use crate::data::backup::contents::Coverage;
+pub use crate::data::backup::snapshot_reader::SnapshotReader;
 pub use crate::data::backup::syncing_file::SyncingFile;
 pub use crate::data::change::{Changed, GroupGoal, GroupStep};
 pub use crate::data::config::{ASK_TIMEOUT, RETRY_MAX, RETRY_MIN};

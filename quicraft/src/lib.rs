@@ -67,6 +67,7 @@
 //! | [`Shard::propose_once`] | Apply a request once, whichever node receives its retries. |
 //! | [`Proposal`] | Send a command again after its outcome was unknown. |
 //! | [`Node`] | Check health, add and remove nodes, switch releases, compare replicas and take backups. |
+//! | [`Backup`] | Read one shard of a backup, without a cluster. |
 //! | [`Error`], [`ErrorKind`] | Find out whether a failed command may have been applied. |
 //! | [`Node::manager`], [`Node::transport`] | Use the lower levels directly. |
 //!
@@ -78,9 +79,11 @@
 mod context;
 mod durable;
 mod error;
+mod json;
 mod micros;
 mod node;
 mod queryable;
+mod reader;
 mod shard;
 mod state_machine;
 #[cfg(feature = "testing")]
@@ -107,6 +110,7 @@ pub use quicraft_manager::{
 };
 pub use quicraft_storage::Digest;
 pub use quicraft_transport::{TransportConfig, TransportHandle};
+pub use reader::{Backup, BackupShard};
 pub use shard::{NamedShards, Proposal, Shard, ShardEvent, ShardEvents, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {

@@ -373,6 +373,20 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     ///
     /// An error stops the shard on this node.
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()>;
+
+    /// Writes the state as JSON, for the subcommand `print-backup`. A [`StateMachine`] does that with
+    /// serde. No running node calls this method.
+    ///
+    /// # Errors
+    ///
+    /// An error ends the subcommand. The default implementation always fails.
+    fn write_json(&self, output: &mut dyn Write) -> io::Result<()> {
+        let _ = output;
+        Err(io::Error::other(
+            "the state machine does not implement `write_json`; implement it, or load the shard in \
+             a program with `quicraft::Backup`",
+        ))
+    }
 }
 
 impl<S: StateMachine> StreamingStateMachine for S {
@@ -449,6 +463,10 @@ impl<S: StateMachine> StreamingStateMachine for S {
             .verify_all(<S as StateMachine>::may_ignore)
             .map_err(io::Error::other)?;
         Ok(())
+    }
+
+    fn write_json(&self, output: &mut dyn Write) -> io::Result<()> {
+        crate::json::write(self, output)
     }
 
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {

@@ -45,14 +45,16 @@ pub async fn verify(path: &Path, inspect: Inspect<'_>) -> Result<BackupSummary, 
 }
 
 /// A verified backup that can be read repeatedly.
-pub(crate) struct Input {
-    pub(crate) file: BackupFile,
+#[derive(Debug)]
+pub struct Input {
+    file: BackupFile,
     /// The copy of a backup that has come through a pipe. It is deleted when it is dropped.
     _copy: Option<Spooled>,
 }
 
 /// A temporary file. Where possible it has no name, so that it is deleted even if the process is
 /// killed.
+#[derive(Debug)]
 struct Spooled {
     path: PathBuf,
     file: std::fs::File,
@@ -79,7 +81,17 @@ impl Spooled {
 }
 
 impl Input {
-    pub(crate) fn open<'a>(
+    /// Returns the backup, which can be read until this value is dropped.
+    pub const fn file(&self) -> &BackupFile {
+        &self.file
+    }
+
+    /// Verifies the backup at `path`. A pipe is first copied to a temporary file.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`FileError`] if the backup cannot be read or copied, or is damaged.
+    pub fn open<'a>(
         path: &'a Path,
         inspect: Inspect<'a>,
     ) -> BoxFuture<'a, Result<Self, FileError>> {

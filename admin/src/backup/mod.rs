@@ -3,7 +3,7 @@
 
 #[cfg(feature = "client")]
 mod download;
-mod input;
+pub(crate) mod input;
 pub(crate) mod output;
 
 use std::borrow::Cow;

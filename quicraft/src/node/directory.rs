@@ -30,6 +30,11 @@ impl DataDirectory {
         self.0.join("incarnation")
     }
 
+    /// Returns the directory of the logs and snapshots.
+    pub(super) fn raft(&self) -> PathBuf {
+        self.0.join("raft")
+    }
+
     /// Returns the parent of the directories of streaming state machines.
     pub(super) fn states(&self) -> PathBuf {
         self.0.join("state")
@@ -37,7 +42,7 @@ impl DataDirectory {
 
     /// Opens the logs and snapshots, unless they belong to another node. This function blocks.
     pub(super) fn open(&self, identity: &NodeIdentity) -> Result<Storage, Error> {
-        let raft = self.0.join("raft");
+        let raft = self.raft();
         if create_private_all(&self.0).map_err(Error::io("create", &self.0))? {
             ignore_all_in(&self.0).map_err(Error::io("write to", &self.0))?;
         }

@@ -16,7 +16,8 @@ use quicraft_transport::Redacted;
 
 use super::shard_sets::{check_all_declared, create, retire};
 use super::{Node, NodeBuilder};
-use crate::shard::Host;
+use crate::reader::Subcommands;
+use crate::shard::{Families, Host};
 use crate::{Error, ErrorKind};
 
 /// The settings of the tools.
@@ -53,8 +54,9 @@ impl NodeBuilder {
         self.admin()
     }
 
-    /// [Starts](Self::start) the node if `task` is `None`. Otherwise restores, recovers or exports
-    /// the stopped node, prints the result, and **exits the process**.
+    /// [Starts](Self::start) the node if `task` is `None`. Otherwise runs the task, prints the result,
+    /// and **exits the process**. The tasks that only read a backup or a log need neither
+    /// credentials nor members.
     ///
     /// ```no_run
     /// use quicraft::admin::Task;
@@ -89,6 +91,15 @@ impl NodeBuilder {
 
     fn run(self, task: Task) -> BoxFuture<'static, Result<(), FactoryError>> {
         Box::pin(async move {
+            if Subcommands::include(&task) {
+                let subcommands = Subcommands {
+                    families: Families::new(&self.shards, &self.responders)?,
+                    settings: self.settings,
+                    storage: self.directory.raft(),
+                };
+                return subcommands.run(task).await;
+            }
+
             let checked = self.check().await?;
             let stopped = Stopped {
                 spec: checked.cluster,

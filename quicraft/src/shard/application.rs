@@ -33,6 +33,8 @@ pub(super) trait Application: Any + Send + Sync {
     fn digest(&self) -> io::Result<Option<Digest>>;
     fn checkpoint(&self) -> io::Result<Checkpoint>;
     fn load(&mut self, input: &mut dyn Read) -> io::Result<()>;
+    #[cfg(feature = "admin")]
+    fn write_json(&self, output: &mut dyn Write) -> io::Result<()>;
     fn durable(&mut self) -> Option<&mut dyn DurableApplication>;
 }
 
@@ -124,6 +126,11 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
         self.state.load(input)
     }
 
+    #[cfg(feature = "admin")]
+    fn write_json(&self, output: &mut dyn Write) -> io::Result<()> {
+        self.state.write_json(output)
+    }
+
     fn durable(&mut self) -> Option<&mut dyn DurableApplication> {
         (self.as_durable)(&mut self.state)
     }
@@ -160,6 +167,18 @@ fn restate<S: StreamingStateMachine>(bytes: &[u8]) -> Result<Restated, CodecErro
     })
 }
 
+/// Replaces `json` with the command in `bytes`. If this release lacks a field of the command, the rest
+/// is still written, but the result is an error.
+#[cfg(feature = "admin")]
+fn write_command<S: StreamingStateMachine>(bytes: &[u8], json: &mut Vec<u8>) -> io::Result<()> {
+    let failed = |error: CodecError| io::Error::other(error.in_full());
+    let command: S::Command = decode(bytes).map_err(failed)?;
+    let mut written = Vec::new();
+    crate::json::write(&command, &mut written)?;
+    *json = written;
+    check_complete(bytes, &command, S::may_ignore).map_err(failed)
+}
+
 impl<S: DurableStateMachine> DurableApplication for S {
     fn bookmarks(&self) -> io::Result<Vec<Vec<u8>>> {
         DurableStateMachine::bookmarks(self)
@@ -191,6 +210,8 @@ pub(crate) struct Constructor {
     pub(crate) kind: Kind,
     /// Decodes a command of these state machines, and encodes it again.
     pub(super) restate: fn(&[u8]) -> Result<Restated, CodecError>,
+    #[cfg(feature = "admin")]
+    pub(super) write_command: fn(&[u8], &mut Vec<u8>) -> io::Result<()>,
 }
 
 impl fmt::Debug for Constructor {
@@ -214,6 +235,8 @@ impl Constructor {
                 Kind::Streaming
             },
             restate: restate::<S>,
+            #[cfg(feature = "admin")]
+            write_command: write_command::<S>,
         }
     }
 
@@ -227,6 +250,8 @@ impl Constructor {
             }),
             kind: Kind::Durable,
             restate: restate::<S>,
+            #[cfg(feature = "admin")]
+            write_command: write_command::<S>,
         }
     }
 

@@ -1,17 +1,18 @@
 //! Backups and recoveries of a cluster in which one shard is unusable.
 
 use std::fs;
+use std::path::Path;
 
 use quicraft::manager::operations::{Intent, OperationStatus, Outcome};
 use quicraft::manager::recovery::{DataLoss, DeletedCopy, RecoveryReport};
 use quicraft::manager::{ChangeOptions, GroupName};
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, Node, Shard};
+use quicraft::{Backup, ErrorKind, Node, Shard};
 use tokio::time::Instant;
 
 use crate::failures::{Ambiguous, flip_a_bit, snapshot_and_purge};
 use crate::file_state::FileState;
-use crate::{Counters, PATIENCE, assert_error, cluster, eventually};
+use crate::{Counters, PATIENCE, assert_error, cluster, counters, eventually};
 
 fn shard(node: &Node, number: u32) -> Shard<Counters> {
     let shards = node.shards::<Counters>("counters").unwrap();
@@ -42,6 +43,9 @@ async fn partial_backup_names_the_poisoned_shard_and_restores_the_others() {
     let error = node.backup(&backup).await.unwrap_err();
     assert_error(&error, ErrorKind::Unavailable, "counters/0");
     let summary = node.backup_partial(&backup).await.unwrap();
+    let left_out = Backup::open(&backup).await.unwrap().get("counters", 0);
+    let error = left_out.unwrap().load::<Counters>().await.err().unwrap();
+    assert_error(&error, ErrorKind::Storage, "the backup is partial");
     assert!(summary.missing().eq(&first()) && summary.errors.keys().eq(&first()));
 
     cluster.stop(1).await.unwrap();
@@ -53,6 +57,65 @@ async fn partial_backup_names_the_poisoned_shard_and_restores_the_others() {
     cluster.restart(1).await.unwrap();
     assert_eq!(increment_both(cluster.node(1)).await, [1, 2]);
     cluster.shutdown().await.unwrap();
+}
+
+/// Returns a stopped node whose data has the set `old`, which the node no longer declares.
+async fn cluster_with_a_dropped_set(backup: &Path) -> TestCluster {
+    let with_old = |node| counters(node).shards::<Counters>("old", 2);
+    let mut cluster = TestCluster::start(1, with_old).await.unwrap();
+    increment_both(cluster.node(1)).await;
+    cluster.node(1).backup(backup).await.unwrap();
+    cluster.stop(1).await.unwrap();
+    cluster.reconfigure(counters);
+    cluster
+}
+
+/// Checks that the cluster serves, and is complete without the set `old`.
+async fn assert_runs_without_the_dropped_set(mut cluster: TestCluster, backup: &Path) {
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment_both(cluster.node(1)).await, [2, 2]);
+    let summary = cluster.node(1).backup(backup).await.unwrap();
+    assert_eq!(summary.groups.len(), 3, "{summary:?}");
+    cluster.add_node().await.unwrap();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_with_a_dropped_set_is_restored_once_all_of_it_is_discarded() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    let cluster = cluster_with_a_dropped_set(&backup).await;
+    let restore = async |discarded: &[&str]| {
+        fs::remove_dir_all(cluster.directory(1)).unwrap();
+        let discarded = discarded.iter().map(|name| name.parse().unwrap());
+        let builder = cluster.builder(1).discard_shards(discarded);
+        builder.restore(&backup).await
+    };
+
+    let error = restore(&[]).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "`--discard old`");
+    let error = restore(&["old/0"]).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "old/1");
+    restore(&["old/0", "old/1"]).await.unwrap();
+    // The name of a declared set discards nothing.
+    restore(&["old", "counters"]).await.unwrap();
+    assert_runs_without_the_dropped_set(cluster, &backup).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_a_dropped_set_is_exported_and_recovered_once_that_is_discarded() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = ["backup", "export"].map(|name| directory.path().join(name));
+    let cluster = cluster_with_a_dropped_set(&files[0]).await;
+    let builder = cluster.builder(1);
+    let error = builder.recover(&[], |_| true).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "`--discard old`");
+
+    let builder = builder.discard_shards(["old".parse().unwrap()]);
+    builder.export(&files[1]).await.unwrap();
+    let confirm = |report: &RecoveryReport| report.to_string().contains("old/1 was discarded");
+    builder.recover(&files[..1], confirm).await.unwrap();
+    assert_runs_without_the_dropped_set(cluster, &files[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,7 +27,7 @@ pub(super) async fn open(path: &Path) -> io::Result<Input> {
     Ok(StreamReader::new(blocks.fuse().boxed()))
 }
 
-fn open_regular_file(path: &Path) -> io::Result<File> {
+pub(super) fn open_regular_file(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(

@@ -46,6 +46,7 @@ mod file;
 mod frame;
 mod limits;
 mod reader;
+pub(crate) mod snapshot_reader;
 pub(crate) mod syncing_file;
 #[cfg(test)]
 mod tests;

@@ -28,22 +28,42 @@ pub async fn verify(
     input: impl AsyncRead + Unpin,
     inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
 ) -> Result<BackupSummary, BackupError> {
-    let (summary, _) = scan(input, inspect).await?;
-    Ok(summary)
+    Ok(scan(input, inspect).await?.summary)
+}
+
+/// The result of reading a whole backup.
+struct Scanned {
+    summary: BackupSummary,
+    heads: Vec<GroupHead>,
+    starts: Vec<SnapshotStart>,
+}
+
+/// The state of a [`Reader`] at the start of a group's snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SnapshotStart {
+    pub(super) offset: u64,
+    checksum: [u8; 32],
+    snapshot_bytes: u64,
 }
 
 async fn scan(
     input: impl AsyncRead + Unpin,
     mut inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
-) -> Result<(BackupSummary, Vec<GroupHead>), BackupError> {
+) -> Result<Scanned, BackupError> {
     let (mut reader, header) = Reader::open(input).await?;
     let mut heads = Vec::new();
+    let mut starts = Vec::new();
     let mut ids = BTreeSet::new();
     while let Some(head) = reader.next_group().await? {
         let is_new = ids.insert(head.group.id);
         if heads.len() == header.groups || !is_new {
             return Err(reader.damaged(format!("group {} is unexpected", head.group.name)));
         }
+        starts.push(SnapshotStart {
+            offset: reader.length,
+            checksum: reader.checksum,
+            snapshot_bytes: head.group.snapshot_bytes,
+        });
         let mut progress = BackupProgress {
             group: &head.group,
             position: heads.len() + 1,
@@ -68,7 +88,11 @@ async fn scan(
         bytes: reader.length,
         errors: BTreeMap::new(),
     };
-    Ok((summary, heads))
+    Ok(Scanned {
+        summary,
+        heads,
+        starts,
+    })
 }
 
 /// A backup file that has been verified, and can be used in a [restore or
@@ -78,6 +102,7 @@ pub struct BackupFile {
     pub(crate) path: PathBuf,
     pub(crate) summary: BackupSummary,
     pub(crate) heads: Vec<GroupHead>,
+    pub(super) starts: Vec<SnapshotStart>,
 }
 
 impl BackupFile {
@@ -96,11 +121,16 @@ impl BackupFile {
         inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
     ) -> Result<Self, BackupError> {
         let file = file::open(path).await.map_err(BackupError::Read)?;
-        let (summary, heads) = scan(file, inspect).await?;
+        let Scanned {
+            summary,
+            heads,
+            starts,
+        } = scan(file, inspect).await?;
         Ok(Self {
             path: path.to_owned(),
             summary,
             heads,
+            starts,
         })
     }
 
@@ -119,7 +149,15 @@ impl BackupFile {
     /// Starts to read the file again.
     pub(crate) async fn read(&self) -> Result<FileReader, BackupError> {
         let file = file::open(&self.path).await.map_err(BackupError::Read)?;
-        let (reader, header) = Reader::open(file).await?;
+        self.reopen(file).await
+    }
+
+    /// Reads the header of `input`, and checks that it is still this backup.
+    pub(super) async fn reopen<R: AsyncRead + Unpin>(
+        &self,
+        input: R,
+    ) -> Result<Reader<R>, BackupError> {
+        let (reader, header) = Reader::open(input).await?;
         if header != self.summary.header {
             return Err(reader.damaged("the file was replaced after it was verified"));
         }
@@ -178,6 +216,18 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
         let header = BackupHeader::decode(&frame.payload).map_err(|error| reader.damaged(error))?;
         Ok((reader, header))
+    }
+
+    /// Continues at `start`. `input` must be at that offset.
+    pub(super) fn at(input: R, start: SnapshotStart) -> Self {
+        Self {
+            input: BufReader::new(input),
+            length: start.offset,
+            offset: start.offset,
+            checksum: start.checksum,
+            unread_snapshot_bytes: start.snapshot_bytes,
+            peeked: None,
+        }
     }
 
     /// Skips the rest of the current group and returns the next group. Returns `None` at the end of
