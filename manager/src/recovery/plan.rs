@@ -698,14 +698,17 @@ impl RecoveryPlan {
         done(RecoveryAction::ApplyLog, Some(&meta_name));
 
         let old = node.meta.state();
-        let new = if recovery.is_restore {
+        let mut new = if recovery.is_restore {
+            let mut restored = state::restored(&old, &recovery.spec)?;
+            // A backup has no data of a named shard that was created or deleted while it was taken.
             let heads = recovery.files.iter().flat_map(|file| &file.heads);
-            let listed = heads.map(|head| head.group.id).collect();
-            state::restored(&old.with_named_shards(&listed), &recovery.spec)?
+            restored.retain_named(&heads.map(|head| head.group.id).collect());
+            restored
         } else {
             state::recovered(&old, &recovery.spec, &self.report.survivors)?
         };
-        let mut new = state::without_groups(new, &|name| node.is_undeclared(name))?;
+        let dropped = new.groups.keys().filter(|name| node.is_undeclared(name));
+        new.remove_groups(dropped.cloned().collect());
         new.uid = self.journal.uid;
         let own = match new.nodes.get(&me) {
             Some(entry) if old.uid != 0 => &entry.record,

@@ -117,25 +117,6 @@ pub(super) fn recovered(
     Ok(led_by(spec.me, state))
 }
 
-/// Deletes the groups that `is_dropped` selects, as retiring them would have.
-pub(super) fn without_groups(
-    state: MetaState,
-    is_dropped: &dyn Fn(&GroupName) -> bool,
-) -> Result<MetaState, RecoveryError> {
-    let meta = Meta::restored(state.clone());
-    for (group, record) in state.groups {
-        if !is_dropped(&group) {
-            continue;
-        }
-        let failed = RecoveryError::of(&group);
-        let id = record.id;
-        if let MetaReply::Refused(refusal) = meta.apply(&MetaCommand::RemoveGroup { group, id }) {
-            return Err(failed(refusal.into()));
-        }
-    }
-    Ok(MetaState::clone(&meta.state()))
-}
-
 /// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not
 /// in the cluster. Every read replica stays one, except for `me`, without which no group could start.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {

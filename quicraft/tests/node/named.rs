@@ -326,7 +326,7 @@ async fn deleted_data_and_its_name_leave_every_file() {
 }
 
 #[tokio::test]
-async fn status_backups_and_a_new_node_are_not_disturbed_by_creations_and_deletions() {
+async fn operations_are_not_disturbed_by_creations_and_deletions() {
     let mut cluster = cluster(3).await;
     let set = tenants(cluster.node(2));
     write(&set.create("kept").await.unwrap(), "line").await;
@@ -348,6 +348,13 @@ async fn status_backups_and_a_new_node_are_not_disturbed_by_creations_and_deleti
             assert_eq!(status.severity, Severity::Ok, "{status:#?}");
         }
         cluster.node(1).backup(&backup).await.unwrap();
+        for _ in 0..3 {
+            let compared = cluster.node(1).compare_replicas().await;
+            let mut results = compared.into_iter().map(|group| group.result);
+            assert!(results.all(|result| result.unwrap().is_match()));
+        }
+        cluster.node(1).drain(3).await.unwrap();
+        cluster.restart(3).await.unwrap();
         let id = cluster.add_node().await.unwrap();
         let shard = find(cluster.node(id), "kept").await;
         assert_eq!(shard.read(|state| state.lines.len()).await.unwrap(), 1);

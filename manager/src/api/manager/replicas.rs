@@ -8,7 +8,6 @@ use super::RaftManager;
 use crate::cluster::operations::rebuild::rebuild;
 use crate::cluster::settings::releases;
 use crate::data::error::ClusterError;
-use crate::node::many::each_group;
 use crate::observation::compare;
 use crate::{ChangeOptions, Comparison, GroupName, GroupResult, GroupSelection, ReleaseCommand};
 
@@ -143,10 +142,11 @@ impl RaftManager {
             };
             let meta = directory.state().and_then(|state| state.meta.clone());
             let named = names.into_iter().map(|name| (name.clone(), name)).collect();
-            let mut results = each_group(named, COMPARISONS_MAX, |name| async move {
-                compare::request(&directory.find(&name)?, deadline).await
-            })
-            .await;
+            let mut results = directory
+                .each_remaining(named, COMPARISONS_MAX, |name| async move {
+                    compare::request(&directory.find(&name)?, deadline).await
+                })
+                .await;
 
             results.retain_mut(|GroupResult { group, result }| {
                 if meta.as_ref() != Some(group) {

@@ -133,7 +133,8 @@ fn without_transient_shards(
     reports: &mut BTreeMap<u64, Result<NodeReport, String>>,
 ) -> MetaState {
     let remaining = after.groups.values().map(|group| group.id).collect();
-    let state = before.with_named_shards(&remaining);
+    let mut state = before.clone();
+    state.retain_named(&remaining);
     for report in reports.values_mut().flatten() {
         report.groups.retain(|group| {
             let id = group.status.id.get();

@@ -581,7 +581,7 @@ impl MetaState {
         Ok(())
     }
 
-    pub(super) fn remove_group(&mut self, name: &GroupName, id: u64) -> Result<(), MetaRefusal> {
+    fn remove_group(&mut self, name: &GroupName, id: u64) -> Result<(), MetaRefusal> {
         if self.is_meta_group(name) {
             return Err(MetaRefusal::Meta {
                 group: name.clone(),
@@ -598,6 +598,17 @@ impl MetaState {
             self.retired.insert(id);
         }
         Ok(())
+    }
+
+    /// Deletes the groups `names`, other than the meta group, from a state that is not replicated.
+    pub(crate) fn remove_groups(&mut self, names: Vec<GroupName>) {
+        for name in names {
+            if let Some(id) = self.groups.get(&name).map(|record| record.id) {
+                // This is refused only for the meta group.
+                drop(self.remove_group(&name, id));
+            }
+        }
+        self.update_replication();
     }
 
     /// Returns the ID for a new group. This is one more than the highest ID ever used, or the

@@ -9,6 +9,7 @@ use quicraft_transport::GroupId;
 
 pub(crate) use self::progress::{Declared, NAMED_COUNT, Phase, Progress, Subject};
 use crate::node::local_groups::LocalGroups;
+use crate::node::many::{GroupResult, each_group};
 use crate::requests::forward::{GroupClient, Members, TimedOut, reaches};
 use crate::{GroupName, GroupRecord, MetaState, OperationError};
 
@@ -122,12 +123,59 @@ impl Directory {
         if let Some(state) = self.state() {
             names.extend(state.groups.keys().cloned());
         }
-        let state = self.state().unwrap_or_default();
         names
             .iter()
+            .filter(|name| !self.is_unpublished(name))
             .filter_map(|name| self.find(name).ok())
-            .filter(|client| !state.is_unpublished(client.id().get()))
             .collect()
+    }
+
+    /// Returns whether `group` is a named shard that is pending or has been deleted.
+    pub(crate) fn is_unpublished(&self, group: &GroupName) -> bool {
+        self.state()
+            .is_some_and(|state| state.is_unpublished_name(group))
+    }
+
+    /// Runs `operation` on each of `groups`, like [`each_group`]. Leaves out the named shards that are
+    /// deleted meanwhile, for which an operation would fail or look for a leader until its deadline.
+    pub(crate) async fn each_remaining<G, T, Done>(
+        &self,
+        groups: Vec<(GroupName, G)>,
+        concurrency: usize,
+        operation: impl Fn(G) -> Done,
+    ) -> Vec<GroupResult<T>>
+    where
+        Done: Future<Output = Result<T, OperationError>>,
+    {
+        let named = groups
+            .into_iter()
+            .map(|(name, group)| (name.clone(), (name, group)))
+            .collect();
+        let mut results = each_group(named, concurrency, |(name, group)| {
+            let done = operation(group);
+            async move {
+                tokio::select! {
+                    biased;
+                    () = self.unpublished(&name) => Err(OperationError::UnknownGroup { group: name }),
+                    result = done => result,
+                }
+            }
+        })
+        .await;
+        results.retain(|result| !self.is_unpublished(&result.group));
+        results
+    }
+
+    /// Completes once `group` [is unpublished](Self::is_unpublished).
+    async fn unpublished(&self, group: &GroupName) {
+        if let Some(cluster) = self.cluster() {
+            let mut changes = cluster.meta.changes();
+            let unpublished = changes.wait_for(|state| state.is_unpublished_name(group));
+            if unpublished.await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Returns a client that finds the group's members in the meta state, even if this node has a

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{LeaderMove, Leaders, Observed};
 use crate::data::config::{DRAIN_PARALLELISM, RETRY_MAX, RETRY_MIN};
-use crate::node::many::each_group;
 use crate::plan::leaders::{self as plan, LedGroup};
 use crate::requests::control::at_most;
 use crate::requests::forward::GroupClient;
@@ -48,6 +47,9 @@ pub(crate) fn drain(
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             drain.round(&remaining, deadline).await;
+            drain
+                .results
+                .retain(|group, _| !leaders.directory.is_unpublished(group));
 
             let table = leaders.local.peers.table();
             // Without a majority, a group cannot elect another leader.
@@ -122,17 +124,20 @@ impl Drain<'_> {
             .map(|step| (step.group, step.to))
             .collect();
         let concurrency = DRAIN_PARALLELISM;
-        let transfers = each_group(led, concurrency, |Observed { client, progress }| {
-            let successor = successors.get(client.name()).copied();
-            async move {
-                let Some(successor) = successor else {
-                    return Err(leaders.no_successor(client.name(), &progress));
-                };
-                client
-                    .transfer(successor, leaders.step_deadline(deadline))
-                    .await
-            }
-        });
+        let transfers =
+            leaders
+                .directory
+                .each_remaining(led, concurrency, |Observed { client, progress }| {
+                    let successor = successors.get(client.name()).copied();
+                    async move {
+                        let Some(successor) = successor else {
+                            return Err(leaders.no_successor(client.name(), &progress));
+                        };
+                        client
+                            .transfer(successor, leaders.step_deadline(deadline))
+                            .await
+                    }
+                });
         for GroupResult { group, result } in transfers.await {
             if let Ok(moved) = &result
                 && let Some(known) = self.known.get_mut(&group)

@@ -17,7 +17,6 @@ use crate::data::config::{CANDIDATE_SILENCE_MAX, TRANSFER_TIMEOUT};
 use crate::data::health::CopyStage;
 use crate::node::directory::Directory;
 use crate::node::local_groups::LocalGroups;
-use crate::node::many::each_group;
 use crate::node::monitor::Monitor;
 use crate::observation::peers::{Fitness, Table, Trouble};
 use crate::plan::leaders::{self as plan, Candidate, Handover, LedGroup};
@@ -182,35 +181,43 @@ impl<'a> Leaders<'a> {
             .into_iter()
             .map(|fetched| (fetched.group, fetched.result))
             .collect();
-        let moves = each_group(groups, BALANCE_CONCURRENCY, |observed| async {
-            let Observed { client, progress } = observed?;
-            let reported_leader = Some(progress.leader);
-            let Some(step) = plan.get(client.name()) else {
-                return Ok(LeaderMove::Kept {
-                    leader: reported_leader,
-                });
-            };
+        let moves = self
+            .directory
+            .each_remaining(groups, BALANCE_CONCURRENCY, |observed| async {
+                let Observed { client, progress } = observed?;
+                let reported_leader = Some(progress.leader);
+                let Some(step) = plan.get(client.name()) else {
+                    return Ok(LeaderMove::Kept {
+                        leader: reported_leader,
+                    });
+                };
 
-            let current_leader = self.local_leader(client.name());
-            let moved_by_itself = current_leader.is_some_and(|leader| leader != step.from);
-            if !may_move() {
-                has_ended.store(true, Ordering::Relaxed);
-            }
-            if moved_by_itself || has_ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
-                return Ok(LeaderMove::Kept {
-                    leader: current_leader.or(reported_leader),
-                });
-            }
+                let current_leader = self.local_leader(client.name());
+                let moved_by_itself = current_leader.is_some_and(|leader| leader != step.from);
+                if !may_move() {
+                    has_ended.store(true, Ordering::Relaxed);
+                }
+                if moved_by_itself
+                    || has_ended.load(Ordering::Relaxed)
+                    || Instant::now() >= deadline
+                {
+                    return Ok(LeaderMove::Kept {
+                        leader: current_leader.or(reported_leader),
+                    });
+                }
 
-            let timed = rest.time_transfer();
-            let moved = client.transfer(step.to, self.step_deadline(deadline)).await;
-            drop(timed);
-            if moved.is_err() && client.progress(self.step_deadline(deadline)).await.is_err() {
-                has_ended.store(true, Ordering::Relaxed);
-            }
-            moved.map(LeaderMove::Moved)
-        })
-        .await;
+                let timed = rest.time_transfer();
+                let moved = client.transfer(step.to, self.step_deadline(deadline)).await;
+                drop(timed);
+                if moved.is_err()
+                    && !self.directory.is_unpublished(client.name())
+                    && client.progress(self.step_deadline(deadline)).await.is_err()
+                {
+                    has_ended.store(true, Ordering::Relaxed);
+                }
+                moved.map(LeaderMove::Moved)
+            })
+            .await;
 
         Balanced {
             moves,
@@ -252,11 +259,12 @@ impl<'a> Leaders<'a> {
             .into_iter()
             .map(|client| (client.name().clone(), client))
             .collect();
-        each_group(named, self.local.config.parallelism, |client| async {
-            let progress = client.progress(self.step_deadline(deadline)).await?;
-            Ok(Observed { client, progress })
-        })
-        .await
+        self.directory
+            .each_remaining(named, self.local.config.parallelism, |client| async {
+                let progress = client.progress(self.step_deadline(deadline)).await?;
+                Ok(Observed { client, progress })
+            })
+            .await
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.

@@ -289,17 +289,20 @@ impl MetaState {
         self.named.reserves(id) && !self.named.is_published(id)
     }
 
-    /// Returns a copy of the state without the named shards whose group IDs are not in `ids`.
-    pub(crate) fn with_named_shards(&self, ids: &BTreeSet<u64>) -> Self {
-        let mut state = self.clone();
-        for (group, record) in &self.groups {
-            if self.named.is_published(record.id) && !ids.contains(&record.id) {
-                let removed = state.remove_group(group, record.id);
-                debug_assert!(removed.is_ok(), "only the meta group cannot be removed");
-            }
-        }
-        state.update_replication();
-        state
+    /// Works like [`is_unpublished`](Self::is_unpublished) for a group whose ID is not known.
+    pub(crate) fn is_unpublished_name(&self, group: &GroupName) -> bool {
+        let is_issued = |number| (1..=self.named.last_number).contains(&number);
+        group.shard().is_some_and(is_issued)
+            && !self.groups.contains_key(group)
+            && !self.has_numbered(group.family())
+    }
+
+    /// Deletes the named shards whose group IDs are not in `ids`.
+    pub(crate) fn retain_named(&mut self, ids: &BTreeSet<u64>) {
+        let is_kept = |id| !self.named.is_published(id) || ids.contains(&id);
+        let groups = self.groups.iter();
+        let dropped = groups.filter(|(_, record)| !is_kept(record.id));
+        self.remove_groups(dropped.map(|(name, _)| name.clone()).collect());
     }
 
     /// Applies a command. A refused command changes nothing.
