@@ -49,11 +49,13 @@ fix: ## Format the code and apply clippy's automatic fixes.
 fmt: ## Check the formatting.
 	cargo fmt --all --check
 
-python: ## Lint the scripts in tests/processes, and check their formatting (needs ruff).
+RUFF := --quiet --config tests/processes/ruff.toml tests/processes bench/tenants/run
+
+python: ## Lint the scripts that run clusters of processes, and check their formatting (needs ruff).
 	@if ! ruff --version >/dev/null 2>&1; then \
 		echo "skipped: the Python scripts, because ruff is not installed"; \
 	else \
-		ruff check --quiet tests/processes && ruff format --check --quiet tests/processes; \
+		ruff check $(RUFF) && ruff format --check $(RUFF); \
 	fi
 
 clippy: ## Run clippy on all targets.
@@ -259,7 +261,7 @@ alert-faults: ## Cause the fault behind each alert in real processes (needs prom
 	tests/processes/alerts target/release
 
 ##@ Performance
-.PHONY: bench plots wan scale ir-lines
+.PHONY: bench plots wan scale tenants ir-lines
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
@@ -284,6 +286,11 @@ wan: ## Compare kv with etcd across emulated data centres (needs root); write ta
 scale: ## Grow a cluster from 3 to 9 processes under load, shrink it, and check the costs.
 	$(BUILD_NOTES)
 	tests/processes/scale target/release
+
+tenants: ## Measure 10,000 named shards on three processes, and check the costs (needs h2load).
+	cargo build --release --locked --bin quicraft-certs --bin quicraft --example tenants
+	cp target/release/examples/tenants target/release/
+	bench/tenants/run target/release
 
 ir-lines: ## Count the lines of LLVM IR, which determine the build time, and fail above a limit.
 	bench/ir-lines/run

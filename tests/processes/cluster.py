@@ -1,4 +1,4 @@
-"""Runs a cluster of `notes` or `kv` processes on 127.0.0.1.
+"""Runs a cluster of `notes`, `tenants` or `kv` processes on 127.0.0.1.
 
 Each node has a directory that is named after its ID, with its credentials and its `data`. The CA is
 in `certs`, its key in `safe`, and the output of node N in `N.log`.
@@ -74,7 +74,7 @@ class Cluster:
         # The environment of the nodes and the tools, and the variables that only the nodes get.
         self.environment = os.environ | environment
         self.node_environment: dict[str, str] = {}
-        # Either `notes` or `kv`, which has more settings, and the flags that every node gets.
+        # The example to run, of which `kv` has more settings, and the flags that every node gets.
         self.program = "notes"
         self.flags = ""
         # The nodes that a starting node lists as the members.
@@ -147,7 +147,7 @@ class Cluster:
     def node_flags(self, node: int, listen: int, http: int) -> list[str]:
         """Returns the flags of a node, which runs in the node's directory."""
         flags = f"--data data --http 127.0.0.1:{http} {self.flags}"
-        if self.program == "notes":
+        if self.program != "kv":
             flags += " --credentials ."
             for member in self.members:
                 flags += f" --member {member}={self.address(member)}"
