@@ -47,6 +47,9 @@ mod stalled_callers;
 mod status;
 mod subcommands;
 mod tasks;
+#[path = "../../examples/tenants.rs"]
+#[expect(dead_code, reason = "the example has its own entry point")]
+mod tenants;
 mod time;
 mod waiting;
 mod waiting_queries;

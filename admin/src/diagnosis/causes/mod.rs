@@ -169,7 +169,7 @@ fn remedy_for_unused(overview: &Overview) -> &'static str {
     let versions: BTreeSet<_> = overview.nodes.iter().map(|node| &node.version).collect();
     let releases: BTreeSet<_> = overview.nodes.iter().map(|node| node.release).collect();
     if overview.nodes.iter().any(|node| node.silent.is_some()) {
-        "start the nodes that are down; if one is lost, see docs/state-machines.md#shards"
+        "start the nodes that are down; if one is lost, see docs/shards.md#adding-and-retiring-a-set"
     } else if versions.len() > 1 || releases.len() > 1 {
         "finish the upgrade, or declare the shards again"
     } else if overview.active_release < overview.release.own {
