@@ -275,7 +275,8 @@ impl Storage {
     }
 
     /// Deletes the log and the snapshot of a group, whose Raft must have been shut down. Succeeds
-    /// if nothing is stored for the group.
+    /// if nothing is stored for the group. The entries then leave the shared log's files
+    /// [within an hour](crate::log_store#erasure).
     ///
     /// # Errors
     ///
@@ -290,7 +291,9 @@ impl Storage {
         self.log.delete_group(id).await?;
         let snapshots = self.snapshots.group(id);
         let failed = StorageError::io("delete", snapshots.path());
-        snapshots.delete().await.map_err(failed)
+        snapshots.clone().delete().await.map_err(failed)?;
+        snapshots.forget();
+        Ok(())
     }
 
     /// Finishes all queued writes and unlocks the directory. Shut down the groups' Rafts first. A

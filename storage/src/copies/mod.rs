@@ -209,6 +209,10 @@ impl AllCopies {
         copies
     }
 
+    pub(crate) fn remove(&self, group: GroupId) {
+        lock(&self.0).remove(&group);
+    }
+
     /// Calls `visit` for each group, and forgets the groups that have been dropped.
     pub(crate) fn for_each(&self, visit: &mut dyn FnMut(GroupId, Copies)) {
         lock(&self.0).retain(|&group, shared| {

@@ -2,23 +2,23 @@
 //! with the disk.
 //!
 //! This code runs on the writer thread, or is called directly by tests. It also compacts the
-//! directory: when too much of the stored data is obsolete, each write copies some live entries
-//! from the oldest segment to the newest. The copies come first in the batch, because later records
-//! in the batch may remove those entries.
+//! directory: when too much of the stored data is obsolete, or an [`erasure`] is due, each write
+//! copies some live entries from the oldest segment to the newest. The copies come first in the batch,
+//! because later records in the batch may remove those entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
+use super::erasure;
 use super::error::LogStoreError;
 use super::format::{Kind, Record};
 use super::index::{Place, Usage};
 use super::journal::Journal;
-use super::limits::{CARRY_BYTES, SEGMENT_BYTES_MIN};
+use super::limits::{CARRY_BYTES, ERASURE_DELAY_MIN, SEGMENT_BYTES_MIN};
 use super::options::LogStoreOptions;
 use super::queue::{Done, Queued, entry_bytes};
 use super::recover;
@@ -39,9 +39,8 @@ const IDLE_SEGMENTS: usize = 2;
 /// multiples of the segment size, so smaller segments release it.
 const LOW_SPACE_DIVISOR: u64 = 16;
 
-/// The delay after a group's deletion before a write starts to release the group's space. Groups
-/// often leave a node one after another, and the remaining entries should be copied only once.
-pub(super) const TRIM_DELAY: Duration = Duration::from_secs(5);
+/// The number of segments that an erasure copies before it deletes any. The last one may be full.
+const ERASURE_SEGMENTS: u64 = IDLE_SEGMENTS as u64 + 1;
 
 /// The part of the store's state that only the writer thread uses.
 #[derive(Debug)]
@@ -58,8 +57,8 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// When a group was last deleted. Reset to `None` once its space is being released.
-    deleted_at: Option<Instant>,
+    /// When to begin the next erasure, unless there is nothing to erase or one is in progress.
+    erase_at: Option<Instant>,
     /// The groups that have cached entries that can be evicted. The key is the sequence number of
     /// the append that added the group's oldest cached entry.
     evictable: BTreeMap<u64, Arc<Group>>,
@@ -92,12 +91,56 @@ impl Ledger {
             sync_seconds: metrics::histogram!("quicraft_log_sync_seconds"),
             options,
             carry: Vec::new(),
-            deleted_at: None,
+            erase_at: None,
             evictable: BTreeMap::new(),
         };
         ledger.size.set(ledger.usage.total_bytes() as f64);
         ledger.choose_carry();
+        ledger.plan_erasure();
         Ok(ledger)
+    }
+
+    /// Returns the time at which the writer must call [`Self::begin_erasure`], even if it is idle.
+    pub(super) const fn erase_at(&self) -> Option<Instant> {
+        self.erase_at
+    }
+
+    fn plan_erasure(&mut self) {
+        // A pass starts up to two segments, each with the state of all groups.
+        let fixed_bytes = 2 * u64::from(self.journal.current.header.opening_end);
+        self.erase_at = self
+            .usage
+            .remains()
+            .map(|remains| erasure::due_at(&remains, fixed_bytes, self.watch.lacks_bytes()));
+    }
+
+    /// Makes the next writes erase the removed entries, if that is due and the disk has room.
+    pub(super) fn begin_erasure(&mut self) {
+        if self.erase_at.is_none_or(|at| at > Instant::now()) {
+            return;
+        }
+        self.erase_at = None;
+        let Some(remains) = self.usage.remains() else {
+            return;
+        };
+        let needed = remains
+            .live_bytes
+            .min(ERASURE_SEGMENTS * self.options.segment_bytes);
+        if !erasure::has_room(needed, self.watch.level(), self.watch.lacks_bytes()) {
+            self.erase_at = Some(Instant::now() + ERASURE_DELAY_MIN);
+            return;
+        }
+        self.usage.erase(remains.end);
+        if self.carry.is_empty() {
+            self.choose_carry();
+        }
+    }
+
+    /// Begins the next erasure now.
+    #[cfg(test)]
+    pub(super) fn hasten_erasure(&mut self) {
+        self.erase_at = Some(Instant::now());
+        self.begin_erasure();
     }
 
     /// Returns whether compaction still has entries to copy or segments to delete. If so, the
@@ -109,7 +152,7 @@ impl Ledger {
     /// Returns whether enough segments are no longer needed to start a new segment early.
     fn has_idle_segments(&self) -> bool {
         let current = self.current();
-        if self.usage.idle(current) >= IDLE_SEGMENTS || self.usage.has_idle_trimmed(current) {
+        if self.usage.idle(current) >= IDLE_SEGMENTS || self.usage.erasure_needs_segment(current) {
             return true;
         }
         // On a disk that is low on space, one segment's worth of bytes is enough.
@@ -169,17 +212,10 @@ impl Ledger {
         let has_freed = batch()
             .flat_map(|queued| &queued.records)
             .any(|record| matches!(record.kind, Kind::Purge | Kind::Delete));
-        let is_trim_due = self
-            .deleted_at
-            .is_some_and(|deleted_at| deleted_at.elapsed() >= TRIM_DELAY);
-        if is_trim_due {
-            self.deleted_at = None;
-            self.usage.trim(self.current());
-        }
-        let may_need_compaction = was_carrying || has_freed || is_trim_due;
-        if may_need_compaction && self.carry.is_empty() {
+        if (was_carrying || has_freed) && self.carry.is_empty() {
             self.choose_carry();
         }
+        self.plan_erasure();
         Ok(())
     }
 
@@ -214,11 +250,12 @@ impl Ledger {
 
         state.tail.written(queued.append);
         if let Some(oldest) = state.tail.oldest()
-            && !state.is_evictable
+            && state.evictable_as.is_none()
         {
-            state.is_evictable = true;
+            state.evictable_as = Some(oldest);
             self.evictable.insert(oldest, Arc::clone(&queued.group));
         }
+        let evictable_as = state.evictable_as;
         drop(state);
 
         if queued
@@ -226,10 +263,10 @@ impl Ledger {
             .iter()
             .any(|record| record.kind == Kind::Delete)
         {
-            let id = queued.group.id;
-            lock(&self.shared.groups).remove(&id);
-            self.evictable.retain(|_, group| group.id != id);
-            self.deleted_at = Some(Instant::now());
+            lock(&self.shared.groups).remove(&queued.group.id);
+            if let Some(key) = evictable_as {
+                self.evictable.remove(&key);
+            }
         }
     }
 
@@ -246,7 +283,7 @@ impl Ledger {
             let mut state = lock(&group.state);
             state.tail.evict(held, limit);
             let oldest = state.tail.oldest();
-            state.is_evictable = oldest.is_some();
+            state.evictable_as = oldest;
             drop(state);
             if let Some(oldest) = oldest {
                 self.evictable.insert(oldest, group);

@@ -46,6 +46,17 @@ pub(crate) const READ_BYTES: usize = 1 << 20;
 /// copies as many bytes as it writes, so that compaction keeps pace with the directory's growth.
 pub(crate) const CARRY_BYTES: usize = 128 << 10;
 
+/// The shortest time for which a removed entry stays on the disk, unless its segment is released
+/// anyway: 5 s. Groups are often deleted one after another, and one pass should cover many of them.
+pub(crate) const ERASURE_DELAY_MIN: Duration = Duration::from_secs(5);
+
+/// The longest time for which a removed entry waits for a pass that erases it: 1 hour.
+pub(crate) const ERASURE_DELAY_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// The average rate at which erasure writes, between those two limits: 256 KiB/s. That is a quarter
+/// of a percent of a slow disk. A log of more than 900 MiB is copied at most once per hour.
+pub(crate) const ERASURE_BYTES_PER_SECOND: u64 = 256 << 10;
+
 /// The smallest segment size that the [options](super::LogStoreOptions) may set: 64 KiB. Smaller
 /// segments would consist mostly of the group state that each one starts with.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;

@@ -115,8 +115,8 @@ pub(super) struct Group {
 pub(super) struct State {
     pub(super) written: Written,
     pub(super) tail: Tail,
-    /// Whether the group is in the writer's list of groups with evictable entries.
-    pub(super) is_evictable: bool,
+    /// The group's key in the writer's list of groups with evictable entries, if it is listed.
+    pub(super) evictable_as: Option<u64>,
 }
 
 /// The location of an entry: in the cache or on disk.
@@ -138,7 +138,7 @@ impl Group {
             state: Mutex::new(State {
                 tail: Tail::of(&written),
                 written,
-                is_evictable: false,
+                evictable_as: None,
             }),
         }
     }

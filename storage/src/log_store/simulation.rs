@@ -7,11 +7,13 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use quicraft_transport::GroupId;
+use tokio::time::{Sleep, sleep_until};
 
 use super::queue::Queued;
 use super::shared::lock;
@@ -29,6 +31,7 @@ pub fn open(
     let writer = ManualWriter {
         writer,
         batch: Batch::default(),
+        erasure: None,
     };
     Ok((store, writer))
 }
@@ -37,6 +40,8 @@ pub fn open(
 pub struct ManualWriter {
     writer: Writer,
     batch: Batch,
+    /// The timer for the next erasure.
+    erasure: Option<Pin<Box<Sleep>>>,
 }
 
 impl fmt::Debug for ManualWriter {
@@ -49,13 +54,31 @@ impl ManualWriter {
     /// Waits until the writer thread would take the next batch, and returns whether writing the
     /// batch needs a sync. Returns `None` once the store has been closed or dropped.
     pub fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<bool>> {
-        self.batch = ready!(self.writer.poll_batch(cx));
+        self.batch = loop {
+            if let Poll::Ready(batch) = self.writer.poll_batch(cx) {
+                break batch;
+            }
+            ready!(self.poll_erasure(cx));
+        };
         if self.batch.is_last && self.batch.work.is_empty() {
             return Poll::Ready(None);
         }
         let is_durable = self.batch.work.iter().any(Queued::is_durable);
         let needs_sync = is_durable || self.writer.ledger.is_carrying();
         Poll::Ready(Some(needs_sync))
+    }
+
+    /// Waits until the writer thread would wake up for an erasure.
+    fn poll_erasure(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(at) = self.writer.ledger.erase_at() else {
+            self.erasure = None;
+            return Poll::Pending;
+        };
+        self.erasure.take_if(|timer| timer.deadline() != at);
+        let timer = self
+            .erasure
+            .get_or_insert_with(|| Box::pin(sleep_until(at)));
+        timer.as_mut().poll(cx)
     }
 
     /// Writes the batch and notifies its callers.

@@ -9,6 +9,7 @@ use std::thread::{self, Thread};
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, error::TryRecvError};
+use tokio::time::Instant;
 
 use super::completions::Completions;
 use super::error::LogStoreError;
@@ -99,7 +100,10 @@ impl Writer {
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         loop {
             let Poll::Ready(batch) = self.poll_batch(&mut Context::from_waker(&waker)) else {
-                thread::park();
+                match self.ledger.erase_at() {
+                    Some(at) => thread::park_timeout(at.saturating_duration_since(Instant::now())),
+                    None => thread::park(),
+                }
                 continue;
             };
             let is_last = batch.is_last;
@@ -110,9 +114,11 @@ impl Writer {
         }
     }
 
-    /// Waits until a write is due, and takes its operations from the queue.
+    /// Waits until a write is due, and takes its operations from the queue. The caller must also poll
+    /// at [`Ledger::erase_at`].
     pub(super) fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Batch> {
         let mut batch = Batch::default();
+        self.ledger.begin_erasure();
         let is_carrying = self.ledger.is_carrying();
         loop {
             if !self.is_behind && !is_carrying {

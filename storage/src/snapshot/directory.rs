@@ -472,6 +472,16 @@ impl Snapshots {
         runner.run(delete).await
     }
 
+    /// Removes a deleted group from the directory's tables, unless another handle has taken it over. No
+    /// clone of this handle can change the snapshot afterwards.
+    pub(crate) fn forget(&self) {
+        let mut owners = lock(&self.directory.owners);
+        if self.is_owner(&owners) {
+            owners.groups.remove(&self.group);
+            self.directory.watch.all_copies().remove(self.group);
+        }
+    }
+
     /// Makes a durable change to the directory, unless another handle has taken over the group.
     fn change(&self, change: impl FnOnce(&dyn Disk) -> io::Result<()>) -> io::Result<()> {
         self.directory

@@ -6,4 +6,9 @@ mod tail;
 mod usage;
 mod written;
 
-pub(super) use self::{places::Place, tail::Tail, usage::Usage, written::Written};
+pub(super) use self::{
+    places::Place,
+    tail::Tail,
+    usage::{Remains, Usage},
+    written::Written,
+};

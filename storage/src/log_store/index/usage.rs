@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use tokio::time::Instant;
+
 use super::places::Place;
 
 /// The extra disk space, in segments, that is tolerated before compaction starts. It is added to
@@ -12,10 +14,6 @@ use super::places::Place;
 ///
 /// With a smaller value, an idle store would copy its entries for little gain.
 const SPARE_SEGMENTS: u64 = 2;
-
-/// After a group has been deleted, obsolete data is tolerated only up to the size of the live
-/// entries divided by this number.
-const TRIMMED_DIVISOR: u64 = 8;
 
 /// The byte counts of one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,14 +23,27 @@ struct Bytes {
     written: u64,
     /// The size of the entries that are still live.
     live: u64,
+    /// When the first of the segment's entries was removed from its log.
+    removed_at: Option<Instant>,
+}
+
+/// The oldest segments, up to the last one that holds a removed entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Remains {
+    /// When the first of those entries was removed.
+    pub(crate) since: Instant,
+    /// The number after that of the last segment.
+    pub(crate) end: u32,
+    pub(crate) live_bytes: u64,
+    pub(crate) obsolete_bytes: u64,
 }
 
 /// The byte counts of all segments.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     segments: BTreeMap<u32, Bytes>,
-    /// The segments before this one are [trimmed](Self::trim).
-    trim_before: u32,
+    /// The segments before this one are [being erased](Self::erase).
+    erase_before: u32,
 }
 
 impl Usage {
@@ -46,11 +57,20 @@ impl Usage {
         self.segments.entry(place.segment).or_default().live += u64::from(place.size);
     }
 
-    /// Records that the entries at `places` were removed or moved.
+    /// Records that the entry at `place` has been copied to a later place. Segments are deleted
+    /// oldest first, so the original never outlasts the copy.
+    pub(crate) fn moved(&mut self, place: Place) {
+        if let Some(bytes) = self.segments.get_mut(&place.segment) {
+            bytes.live = bytes.live.saturating_sub(u64::from(place.size));
+        }
+    }
+
+    /// Records that the entries at `places` were removed from their log.
     pub(crate) fn remove(&mut self, places: impl IntoIterator<Item = Place>) {
         for place in places {
             if let Some(bytes) = self.segments.get_mut(&place.segment) {
                 bytes.live = bytes.live.saturating_sub(u64::from(place.size));
+                bytes.removed_at.get_or_insert_with(Instant::now);
             }
         }
     }
@@ -84,16 +104,44 @@ impl Usage {
             .sum()
     }
 
-    /// Lowers the amount of obsolete data that is tolerated in the segments before `current`. Later
-    /// segments keep the usual tolerance, so each call causes an entry to be copied at most once.
-    pub(crate) const fn trim(&mut self, current: u32) {
-        self.trim_before = current;
+    /// Returns the segments that must be deleted to erase all removed entries. Returns `None` if there
+    /// are no such entries, or while other segments are being erased.
+    pub(crate) fn remains(&self) -> Option<Remains> {
+        if self.is_erasing() {
+            return None;
+        }
+        let mut remains: Option<Remains> = None;
+        let mut written = 0;
+        let mut live = 0;
+        for (&segment, bytes) in &self.segments {
+            written += bytes.written;
+            live += bytes.live;
+            if let Some(removed_at) = bytes.removed_at {
+                remains = Some(Remains {
+                    since: remains.map_or(removed_at, |earlier| earlier.since.min(removed_at)),
+                    end: segment.saturating_add(1),
+                    live_bytes: live,
+                    obsolete_bytes: written.saturating_sub(live),
+                });
+            }
+        }
+        remains
     }
 
-    /// Returns whether a trimmed segment still exists but can be deleted.
-    pub(crate) fn has_idle_trimmed(&self, current: u32) -> bool {
-        let end = self.oldest(current).min(self.trim_before);
-        self.segments.range(..end).next().is_some()
+    /// Makes the segments before `end` due for compaction, however little obsolete data they have.
+    pub(crate) const fn erase(&mut self, end: u32) {
+        self.erase_before = end;
+    }
+
+    fn is_erasing(&self) -> bool {
+        self.segments.range(..self.erase_before).next().is_some()
+    }
+
+    /// Returns whether an erasure needs a new segment, because it includes the segment `current` or
+    /// has copied all live entries.
+    pub(crate) fn erasure_needs_segment(&self, current: u32) -> bool {
+        self.is_erasing()
+            && (current < self.erase_before || self.oldest(current) >= self.erase_before)
     }
 
     /// Forgets the segments before `oldest`, which have been deleted.
@@ -112,8 +160,8 @@ impl Usage {
     /// segments after it can be deleted.
     ///
     /// Compaction is due once the total size of the segments exceeds twice the size of the live
-    /// entries plus [`SPARE_SEGMENTS`] segments. It is due earlier for a
-    /// [trimmed](Self::trim) segment.
+    /// entries plus [`SPARE_SEGMENTS`] segments. It is always due for a segment that is
+    /// [being erased](Self::erase).
     pub(crate) fn to_carry(&self, current: u32, segment_bytes: u64) -> Option<u32> {
         let oldest = self.oldest(current);
         let mut written = 0;
@@ -123,12 +171,8 @@ impl Usage {
             live += bytes.live;
         }
 
-        let tolerated = if oldest < self.trim_before {
-            live + live / TRIMMED_DIVISOR
-        } else {
-            2 * live + SPARE_SEGMENTS * segment_bytes
-        };
-        if oldest < current && written > tolerated {
+        let tolerated = 2 * live + SPARE_SEGMENTS * segment_bytes;
+        if oldest < current && (written > tolerated || oldest < self.erase_before) {
             Some(oldest)
         } else {
             None

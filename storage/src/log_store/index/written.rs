@@ -26,8 +26,9 @@ impl Written {
             // Any entry that this one replaces was truncated earlier, or is the same entry.
             Kind::Entry => {
                 usage.add(place);
-                let replaced = self.places.insert(record.index, place);
-                usage.remove(replaced);
+                if let Some(replaced) = self.places.insert(record.index, place) {
+                    usage.moved(replaced);
+                }
             }
             Kind::Truncate => usage.remove(self.places.remove(record.index..u64::MAX)),
             Kind::Purge => {

@@ -27,6 +27,9 @@ fn live(
         let work: Vec<_> = steps
             .map(|group| model.step(shared, group, random))
             .collect();
+        if random.random_range(0..8) == 0 {
+            ledger.hasten_erasure();
+        }
         let is_durable = work.iter().any(Queued::is_durable);
         ledger.write(&work)?;
         if is_durable {

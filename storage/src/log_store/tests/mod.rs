@@ -2,6 +2,7 @@
 
 mod crashes;
 mod damage;
+mod erasure;
 mod model;
 #[cfg(unix)]
 mod presence;

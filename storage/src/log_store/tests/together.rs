@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::super::LogStoreError;
 use super::super::format::{HEAD_BYTES, HEADER_BYTES, Kind};
-use super::super::ledger::{Ledger, TRIM_DELAY};
+use super::super::ledger::Ledger;
 use super::super::limits::CACHED_ENTRY_OVERHEAD;
 use super::super::options::LogStoreOptions;
 use super::super::queue::{Done, Message, Queued};
@@ -75,30 +75,6 @@ fn nothing_of_a_deleted_group_stays_in_memory() {
     let deleted = queued(&shared, 1, 0, vec![(Kind::Delete, 0, Bytes::new())]);
     ledger.write(&[deleted]).unwrap();
     assert_eq!(Arc::strong_count(&group), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn space_of_deleted_groups_is_released_once_the_deletions_have_ended() {
-    let disk = Arc::new(Simulated::default());
-    let (mut ledger, shared) = open(&disk, small(4 << 10)).unwrap();
-    for (index, group) in (0..400).flat_map(|index| [(index, 1), (index, 2), (index, 3)]) {
-        let work = append(&shared, group, index, 1, index * 3 + group);
-        ledger.write(&[work]).unwrap();
-    }
-    let mut bytes_after = |work: &[Queued]| {
-        ledger.write(work).unwrap();
-        carry(&mut ledger);
-        let size = |name: &String| disk.open(name).unwrap().size().unwrap();
-        segments(&disk).iter().map(size).sum::<u64>()
-    };
-    let (before, kept) = (bytes_after(&[]), read(&disk).unwrap());
-    let deleted = queued(&shared, 1, 0, vec![(Kind::Delete, 0, Bytes::new())]);
-    assert!(bytes_after(&[deleted]) >= before);
-    tokio::time::advance(TRIM_DELAY).await;
-    let after = bytes_after(&[]);
-    assert!(after * 100 <= before * 80, "{after} of {before} bytes");
-    let found = read(&disk).unwrap();
-    assert_eq!((&found[&2], &found[&3]), (&kept[&2], &kept[&3]));
 }
 
 /// Nothing is acknowledged after a failed sync, even if the disk would accept later writes.

@@ -21,7 +21,7 @@ use super::super::simulation::{Disk, ManualWriter, open};
 use super::super::{GroupLog, LogStore, LogStoreOptions};
 use crate::disk::simulated::Simulated;
 
-openraft::declare_raft_types!(Types: D = String, R = ());
+openraft::declare_raft_types!(pub(super) Types: D = String, R = ());
 
 fn store() -> (LogStore, ManualWriter) {
     let disk: Arc<dyn Disk> = Arc::new(Simulated::default());
