@@ -65,6 +65,16 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
     replace_in(path, text, |partial| with_reserve(|| File::create(partial)))
 }
 
+/// Durably appends `text` to a file of `length` bytes. A crash may leave a part of the text.
+pub(super) fn append(path: &Path, length: usize, text: &str) -> io::Result<()> {
+    let mut file = with_reserve(|| OpenOptions::new().append(true).open(path))?;
+    if file.metadata()?.len() != length as u64 {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    file.write_all(text.as_bytes())?;
+    file.sync_data()
+}
+
 /// Replaces a file atomically, using `create` to create the temporary file.
 fn replace_in(
     path: &Path,
