@@ -192,6 +192,15 @@ pub struct RaftManagerConfig {
     ///
     /// Defaults to 1 GiB, and applies to groups that [report their copies](crate::GroupSpec::copies).
     pub log_retention_bytes: u64,
+    /// The longest time for which a group keeps the log entries that its snapshot covers, unless a
+    /// follower that is catching up needs them. This limits how long deleted data stays in old commands.
+    /// A follower that has been away for longer may need a copy of the state. A group with a single
+    /// member keeps such entries for at most 5 s, and the `meta` group takes a snapshot at most this long
+    /// after a change. The time begins again when a group starts.
+    ///
+    /// Defaults to `None`, which sets no limit, and to one hour on a `Node`. It applies to groups that
+    /// report their log sizes.
+    pub log_retention_time: Option<Duration>,
     /// The total size in bytes of the entries that this node's replicas have committed but not yet
     /// applied. A replica that has used up its share of this limit accepts no more entries or
     /// proposals until its state machine has caught up. The entries that are already in flight may
@@ -250,6 +259,7 @@ impl Default for RaftManagerConfig {
             log_bytes_max: 64 << 20,
             catch_up_bytes_max: 1 << 30,
             log_retention_bytes: 1 << 30,
+            log_retention_time: None,
             backlog_bytes_max: 128 << 20,
             activates_releases: false,
             compare_interval: Some(Duration::from_secs(30)),

@@ -10,15 +10,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join3};
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::membership::RaftMembership as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig, SnapshotPolicy};
 use quicraft_storage::Copies;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::LocalRaft;
-use super::retention::{Retention, Share, first_within};
+use super::retention::{Ages, Retention, Share, first_within};
 use crate::data::health::LogSizes;
 
 /// How often to check whether entries retained for a follower can be purged, and whether a growing
@@ -32,6 +33,10 @@ const CACHE_IDLE: Duration = Duration::from_secs(10);
 /// disk space is low, the entries that a running copy needs may use the free space divided by this
 /// value.
 const KEPT_DIVISOR: u64 = 4;
+
+/// The longest retention time of a group with a single member, whose old entries no follower can need.
+/// The delay spares a member that is being added a copy of the state.
+const SOLE_MEMBER_RETENTION: Duration = Duration::from_secs(5);
 
 /// Configures openraft to keep at least `most` log entries that a snapshot already covers. Returns
 /// the number that the application had configured.
@@ -49,6 +54,7 @@ pub(super) struct LogPurger<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     /// If this is set, the log is also limited in bytes.
     sizes: Option<Arc<dyn LogSizes>>,
     retention: Arc<Retention>,
+    is_meta: bool,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
@@ -57,12 +63,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         entries_wanted: u64,
         sizes: Option<Arc<dyn LogSizes>>,
         retention: Arc<Retention>,
+        is_meta: bool,
     ) -> Self {
         Self {
             raft: Arc::downgrade(raft),
             entries_wanted,
             sizes,
             retention,
+            is_meta,
         }
     }
 
@@ -78,11 +86,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         let sizes = self.sizes.as_deref();
         let purge = async {
             let mut share = Share::new(Arc::clone(&self.retention));
+            let mut ages = Ages::default();
             while let Some(raft) = self.raft.upgrade() {
                 let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
                 // The Raft metrics are published later, and may not show the snapshot yet.
                 let snapshot_end = snapshots.get().next_index();
-                let Purgeable { upto, is_held } = self.purgeable(&raft, snapshot_end, &mut share);
+                let age_max = sizes.and_then(|_| retention_time(&raft));
+                let expired_end =
+                    age_max.map_or(0, |limit| ages.update(snapshot_end, limit, Instant::now()));
+                let expiry = age_max.and_then(|limit| ages.next_expiry(limit));
+                let Purgeable { upto, is_held } =
+                    self.purgeable(&raft, snapshot_end, expired_end, &mut share);
                 debug_assert!(
                     upto.is_none_or(|upto| upto < snapshot_end),
                     "only entries in the snapshot may be purged"
@@ -99,6 +113,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                     changed = snapshots.changed() => if changed.is_err() { return },
                     () = sleep(RECHECK_INTERVAL), if is_held || was_low => {}
                     Some(()) = low, if !was_low => {}
+                    Some(()) = OptionFuture::from(expiry.map(sleep_until)) => {}
                 }
             }
         };
@@ -106,9 +121,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         // Boxed, so that its memory is freed if the application triggers all snapshots itself.
         let snapshot = sizes.map(|sizes| Box::pin(self.snapshot_by_size(sizes)));
         let release = OptionFuture::from(sizes.map(|sizes| self.release_idle_cache(sizes)));
+        let aging = (self.is_meta && sizes.is_some()).then(|| Box::pin(self.snapshot_by_age()));
         tokio::select! {
             biased;
-            _ = join(purge, OptionFuture::from(snapshot)) => {}
+            _ = join3(purge, OptionFuture::from(snapshot), OptionFuture::from(aging)) => {}
             Some(()) = release => {}
         }
     }
@@ -163,14 +179,35 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         }
     }
 
+    /// Triggers a snapshot at most the retention time after each applied entry. The cluster state
+    /// changes too rarely for the other rules, and is small enough to be written that often.
+    async fn snapshot_by_age(&self) -> Option<()> {
+        let raft = self.raft.upgrade()?;
+        let limit = raft.origin.config.log_retention_time?;
+        let mut applies = raft.watch_apply_progress();
+        let snapshots = raft.watch_snapshot_progress();
+        drop(raft);
+        loop {
+            while applies.get() <= snapshots.get() {
+                applies.changed().await.ok()?;
+            }
+            let applied = applies.get();
+            sleep(limit.max(RECHECK_INTERVAL)).await;
+            if snapshots.get() < applied {
+                self.raft.upgrade()?.trigger().snapshot().await.ok()?;
+            }
+        }
+    }
+
     /// Returns the entries that can be purged now.
     ///
     /// The latest snapshot covers the entries before `snapshot_end`. Nothing can be purged without
-    /// a snapshot.
+    /// a snapshot. The entries before `expired_end` stay only while a follower or a copy needs them.
     fn purgeable(
         &self,
         raft: &LocalRaft<C, SM>,
         snapshot_end: u64,
+        expired_end: u64,
         share: &mut Share,
     ) -> Purgeable {
         let metrics = raft.metrics().borrow_watched().clone();
@@ -214,7 +251,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
         let retained_bytes = share.update(state_bytes, config.log_retention_bytes, room);
         let wanted_for_replay = keep_within(first, retained_bytes);
         let wanted_as_recent = keep_within(first_recent, config.log_bytes_max / KEPT_DIVISOR);
-        let wanted = wanted_for_replay.min(wanted_as_recent);
+        let wanted = wanted_for_replay.min(wanted_as_recent).max(expired_end);
 
         let needed_to_catch_up = earliest(
             needed_by_followers,
@@ -227,6 +264,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
             copies.and_then(Copies::needed_by_running),
         );
         purgeable(first, wanted, needed)
+    }
+}
+
+/// Returns how long the group may keep entries that its snapshot covers.
+fn retention_time<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+) -> Option<Duration> {
+    let limit = raft.origin.config.log_retention_time?;
+    let metrics = raft.now.borrow_watched();
+    let members = metrics.membership_config.membership().node_ids().count();
+    // A Raft that has just started reports no members, and must be asked again soon.
+    if members <= 1 {
+        Some(limit.min(SOLE_MEMBER_RETENTION))
+    } else {
+        Some(limit)
     }
 }
 

@@ -1,12 +1,16 @@
-//! Divides a node's budget for old log entries among its groups.
+//! Divides a node's budget for old log entries among its groups, and limits the age of those entries.
 //!
 //! Replaying the log is cheaper than a copy as long as the log is smaller than the state. Each
 //! group therefore keeps old entries up to the size of its state. If the budget is too small for
 //! that, every group keeps the same fraction of its state's size.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Old entries may use the free space above the disk's reserve, divided by this value. The log's files
 /// can be twice as large as their entries, and the states need space to grow.
@@ -17,6 +21,9 @@ const FIRST_STEP: u64 = 1_024;
 
 /// The factor by which that step shrinks after each overshoot, down to a single entry.
 const STEP_DIVISOR: u64 = 32;
+
+/// Snapshots that follow each other within the retention time divided by this value expire together.
+const AGE_DIVISOR: u32 = 8;
 
 /// The total size in bytes of the states on one node.
 #[derive(Debug, Default)]
@@ -65,6 +72,50 @@ impl Drop for Share {
     }
 }
 
+/// The times since which a group's snapshots have covered its entries.
+#[derive(Default)]
+pub(super) struct Ages {
+    /// The snapshots that have not expired, oldest first. There are at most [`AGE_DIVISOR`] plus one.
+    recent: VecDeque<Covered>,
+    /// The index after the last entry that has expired.
+    expired_end: u64,
+}
+
+struct Covered {
+    since: Instant,
+    end: u64,
+}
+
+impl Ages {
+    /// Records that the latest snapshot covers the entries before `snapshot_end`. Returns the index
+    /// after the last entry that must go, so that none stays covered for longer than `limit`.
+    pub(super) fn update(&mut self, snapshot_end: u64, limit: Duration, now: Instant) -> u64 {
+        while let Some(oldest) = self.recent.front()
+            && now - oldest.since >= limit
+        {
+            self.expired_end = oldest.end;
+            self.recent.pop_front();
+        }
+
+        let known_end = self.recent.back().map_or(self.expired_end, |last| last.end);
+        if snapshot_end > known_end {
+            match self.recent.back_mut() {
+                Some(last) if now - last.since <= limit / AGE_DIVISOR => last.end = snapshot_end,
+                _ => self.recent.push_back(Covered {
+                    since: now,
+                    end: snapshot_end,
+                }),
+            }
+        }
+        self.expired_end.min(snapshot_end)
+    }
+
+    /// Returns the time at which further entries expire, if any do.
+    pub(super) fn next_expiry(&self, limit: Duration) -> Option<Instant> {
+        self.recent.front()?.since.checked_add(limit)
+    }
+}
+
 /// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`.
 /// `bytes` returns the total size of a range of entries. The cost of the search grows with the
 /// number of entries that do not fit.
@@ -105,6 +156,25 @@ mod tests {
         assert_eq!(large.update(900, u64::MAX, None), 900);
         drop(large);
         assert_eq!(small.update(100, 100, None), 100);
+    }
+
+    #[test]
+    fn entries_expire_no_later_than_the_limit_after_their_snapshot() {
+        let limit = Duration::from_secs(80);
+        let start = Instant::now();
+        let mut ages = Ages::default();
+        let mut expired = |end, seconds| {
+            let expired = ages.update(end, limit, start + Duration::from_secs(seconds));
+            let next = ages.next_expiry(limit);
+            (expired, next.map(|next| (next - start).as_secs()))
+        };
+        assert_eq!(expired(0, 0), (0, None));
+        assert_eq!(expired(5, 0), (0, Some(80)));
+        assert_eq!(expired(6, 10), (0, Some(80)));
+        assert_eq!(expired(7, 11), (0, Some(80)));
+        assert_eq!(expired(7, 79), (0, Some(80)));
+        assert_eq!(expired(7, 80), (6, Some(91)));
+        assert_eq!(expired(7, 91), (7, None));
     }
 
     #[test]

@@ -59,6 +59,7 @@ impl NodeBuilder {
         let mut manager = RaftManagerConfig::adaptive();
         manager.activates_releases = true;
         manager.balances_leaders = true;
+        manager.log_retention_time = Some(Duration::from_secs(60 * 60));
         Self {
             directory: DataDirectory(directory),
             credentials: None,

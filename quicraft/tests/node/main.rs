@@ -8,6 +8,7 @@ mod configuration;
 mod copies;
 mod disk_space;
 mod durable;
+mod erasure;
 mod evidence;
 mod failures;
 mod file_state;
