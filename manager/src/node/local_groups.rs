@@ -205,6 +205,7 @@ impl LocalGroups {
         repairable.remove(group.name());
         drop(repairable);
 
+        self.watcher.remove(group.name().clone());
         self.raise(Event::GroupClosed {
             group: group.name().clone(),
         });

@@ -47,6 +47,16 @@ async fn group_is_created_and_deleted_on_the_chosen_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleted_group_leaves_the_record_of_logs() {
+    let cluster = with_group_on(&[2, 3]).await;
+    let id = cluster.replica(2).id();
+    let transport = cluster.manager(2).transport();
+    until!(transport.had_log(id));
+    cluster.delete(1).await;
+    until!(!transport.had_log(id));
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_group_requests_are_refused() {
     let cluster = ManagedCluster::of(3, 1).await;
     for (group, why) in [

@@ -106,6 +106,8 @@ impl Controller {
                 }
             }
 
+            work.unmatched
+                .retain(|group| state.groups.contains_key(group));
             work.leaderless
                 .retain(|group| state.replica_move(group).is_some());
             for group in &work.leaderless {

@@ -52,6 +52,7 @@ pub(crate) fn describe(cluster: &Cluster) -> Evidence {
         };
         replicas.insert(group.id, replica);
     }
+    lock(&cluster.evidence.replay_ends).retain(|id, _| replicas.contains_key(id));
     Evidence {
         release,
         declared: cluster.progress.families(),

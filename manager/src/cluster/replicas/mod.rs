@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use quicraft_transport::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -472,7 +472,9 @@ impl Replicas {
             record.stored.remove(&id);
             record.forget_deleted(&cluster.meta.state());
         });
-        drop(forgotten.await);
+        // The inventory has recorded the departure, so an empty log is no longer a sign of a loss.
+        let unlisted = cluster.transport().forget_log(GroupId::new(id));
+        drop(join(forgotten, unlisted).await);
         cluster.set_group_problem(name, None);
     }
 }

@@ -60,6 +60,8 @@ struct Watch {
     meta: OnceLock<Meta>,
     /// The groups that have started, but whose changes the watcher has not subscribed to yet.
     added: Mutex<Vec<Weak<dyn GroupOperations>>>,
+    /// The groups that have been removed since the last sample.
+    removed: Mutex<Vec<GroupName>>,
     /// Notified when a group is added.
     wake: Notify,
     known: Mutex<Known>,
@@ -93,6 +95,7 @@ impl Watcher {
             host: OnceLock::new(),
             meta: OnceLock::new(),
             added: Mutex::default(),
+            removed: Mutex::default(),
             wake: Notify::new(),
             known: Mutex::new(Known {
                 groups: BTreeMap::new(),
@@ -150,6 +153,11 @@ impl Watcher {
         self.watch.wake.notify_one();
     }
 
+    /// Forgets a group that has been removed from the table, with the next sample.
+    pub(crate) fn remove(&self, group: GroupName) {
+        lock(&self.watch.removed).push(group);
+    }
+
     /// Starts watching the `meta` group's applied state. Only the first call has an effect.
     pub(crate) fn follow(&self, meta: &Meta) {
         if self.watch.meta.set(meta.clone()).is_ok() {
@@ -174,6 +182,7 @@ async fn watch_groups(watch: Arc<Watch>, every: Duration) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut moves: SelectAll<BoxStream<'static, GroupName>> = SelectAll::new();
     let mut disturbed = FuturesUnordered::new();
+    let mut next_formation_check = Instant::now();
     loop {
         tokio::select! {
             biased;
@@ -182,8 +191,12 @@ async fn watch_groups(watch: Arc<Watch>, every: Duration) {
                 disturbed.extend(watch.let_rest(watched.groups()));
                 watch.sample_active(watched.groups());
                 // A formed cluster stays formed until the `meta` state changes.
-                if watch.known().formation.stage() != FormationStage::Formed {
-                    watch.check_formation(&*watched);
+                let is_formed = watch.known().formation.stage() == FormationStage::Formed;
+                if !is_formed && Instant::now() >= next_formation_check {
+                    let report = watch.check_formation(&*watched);
+                    // While groups are being created, the cluster is rarely formed.
+                    let groups = report.map_or(0, |report| report.groups.len());
+                    next_formation_check = Instant::now() + Scan::Status.pause(groups);
                 }
                 watch.check_release(&*watched);
             }
@@ -282,6 +295,12 @@ impl Watch {
         let active = table.active();
         let counts = table.counts();
         known.sample(&active, &self.events);
+        for name in std::mem::take(&mut *lock(&self.removed)) {
+            if !table.is_running(&name) {
+                known.groups.remove(&name);
+            }
+        }
+        // This scan is needed only if a group was sampled after its removal, or the watcher stops.
         if known.groups.len() > counts.all {
             known.groups.retain(|name, _| table.is_running(name));
         }

@@ -1,10 +1,11 @@
 //! Counts and times the requests of one group. The metric handles for successful requests are
 //! cached, so measuring such a request costs only two clock reads and two additions.
 
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use metrics::{Counter, Histogram};
+use quicraft_transport::internal::lock;
 
 use super::method;
 use crate::{GroupName, RequestError};
@@ -57,9 +58,17 @@ const fn outcome(error: &RequestError) -> &'static str {
 #[derive(Debug)]
 pub(crate) struct CommandMeter {
     group: String,
-    /// The cached handles for successful requests, by operation. Failures are counted without a
-    /// cached handle.
+    /// The cached handles for successful requests, by operation.
     done: [OnceLock<(Histogram, Counter)>; OPERATIONS.len()],
+    /// The handles for the failures that have happened. A recorder may drop a series without a handle.
+    failures: Mutex<Vec<Failures>>,
+}
+
+#[derive(Debug)]
+struct Failures {
+    operation: &'static str,
+    outcome: &'static str,
+    counter: Counter,
 }
 
 impl CommandMeter {
@@ -67,6 +76,7 @@ impl CommandMeter {
         Self {
             group: group.to_string(),
             done: [const { OnceLock::new() }; OPERATIONS.len()],
+            failures: Mutex::default(),
         }
     }
 
@@ -77,7 +87,7 @@ impl CommandMeter {
         let took = match result {
             Ok(took) => took,
             Err(error) => {
-                self.counter(operation, outcome(error)).increment(1);
+                self.count_failure(operation, outcome(error));
                 return;
             }
         };
@@ -95,7 +105,25 @@ impl CommandMeter {
     /// Records a request whose caller has stopped waiting before it had a result.
     pub(super) fn record_dropped(&self, method: u16) {
         let (_, operation) = operation(method);
-        self.counter(operation, "dropped").increment(1);
+        self.count_failure(operation, "dropped");
+    }
+
+    fn count_failure(&self, operation: &'static str, outcome: &'static str) {
+        let mut failures = lock(&self.failures);
+        let known = failures
+            .iter()
+            .find(|known| known.operation == operation && known.outcome == outcome);
+        if let Some(known) = known {
+            known.counter.increment(1);
+            return;
+        }
+        let counter = self.counter(operation, outcome);
+        counter.increment(1);
+        failures.push(Failures {
+            operation,
+            outcome,
+            counter,
+        });
     }
 
     fn counter(&self, operation: &'static str, outcome: &'static str) -> Counter {

@@ -3,27 +3,50 @@
 //! Each version of the `metrics` facade has its own global recorder. This module installs the one
 //! for the version that Quicraft uses, so an application's exporter may have any other version.
 
+mod groups;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use quicraft_manager::{NodeStanding, RaftManager};
+use tokio::time::Instant;
+
+use self::groups::{GroupSeries, SplitRecorder};
 
 /// The handle of the Prometheus metrics recorder, or `None` if another global recorder was
 /// installed first.
-static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+static RECORDER: OnceLock<Option<Handle>> = OnceLock::new();
 
 /// How often the recorder aggregates its buffered samples.
 const UPKEEP: Duration = Duration::from_secs(1);
 
-/// The histograms that are exported in buckets. The exporter's default is a summary, which cannot be
-/// aggregated, and needs far more memory for each series.
-const BUCKETED: [&str; 2] = ["quicraft_command_seconds", "quicraft_log_sync_seconds"];
+/// How often the recorder looks for unused series of groups. There may be a hundred thousand.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The histogram that is exported in buckets, like those of groups. The exporter's default is a summary,
+/// which cannot be aggregated.
+const BUCKETED: &str = "quicraft_log_sync_seconds";
 
 /// The upper bounds of those buckets, in seconds.
 const BUCKETS: [f64; 8] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
+
+/// The recorded series.
+#[derive(Clone)]
+struct Handle {
+    groups: Arc<GroupSeries>,
+    others: PrometheusHandle,
+}
+
+impl Handle {
+    fn render(&self) -> String {
+        let mut text = self.others.render();
+        self.groups.render(&mut text);
+        text
+    }
+}
 
 /// Installs the recorder, and starts a thread that maintains it. Call this before you start the
 /// transport, because each metric is registered only once.
@@ -33,28 +56,33 @@ const BUCKETS: [f64; 8] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0];
 /// calling this.
 pub fn start() {
     RECORDER.get_or_init(|| {
-        let recorder = builder()?.install_recorder().ok()?;
-        let handle = recorder.clone();
+        let (recorder, handle) = recorder()?;
+        metrics::set_global_recorder(recorder).ok()?;
+        let maintained = handle.clone();
         let spawned = thread::Builder::new()
             .name("metrics".into())
-            .spawn(move || keep_up(&handle));
+            .spawn(move || keep_up(&maintained));
         if let Err(error) = spawned {
             tracing::warn!(
                 target: "quicraft::admin", %error,
                 "cannot start a thread, so metrics use memory until they are scraped"
             );
         }
-        Some(recorder)
+        Some(handle)
     });
 }
 
-fn builder() -> Option<PrometheusBuilder> {
-    let mut builder = PrometheusBuilder::new();
-    for name in BUCKETED {
-        let matcher = Matcher::Full(name.into());
-        builder = builder.set_buckets_for_metric(matcher, &BUCKETS).ok()?;
-    }
-    Some(builder)
+fn recorder() -> Option<(SplitRecorder, Handle)> {
+    let others = PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Full(BUCKETED.into()), &BUCKETS)
+        .ok()?
+        .build_recorder();
+    let handle = Handle {
+        groups: Arc::default(),
+        others: others.handle(),
+    };
+    let groups = Arc::clone(&handle.groups);
+    Some((SplitRecorder { groups, others }, handle))
 }
 
 /// Renders the metrics recorded since [`start`], or returns `None` if our recorder is not
@@ -96,16 +124,23 @@ fn peer_of(line: &str) -> Option<u64> {
     value.trim_matches('"').parse().ok()
 }
 
-/// Periodically aggregates the recorder's buffered samples.
+/// Periodically aggregates the recorder's buffered samples, and drops unused series.
 ///
 /// The recorder buffers one sample per request. Without this thread, the buffer would grow without
 /// bound on a node whose metrics are never scraped.
 #[expect(clippy::disallowed_methods, reason = "this thread runs on a timer")]
-fn keep_up(recorder: &PrometheusHandle) -> ! {
+fn keep_up(recorder: &Handle) -> ! {
+    let mut last_removal = Instant::now();
     loop {
         thread::sleep(UPKEEP);
+        if last_removal.elapsed() >= REMOVAL_INTERVAL {
+            last_removal = Instant::now();
+            recorder.groups.remove_unused(last_removal);
+        }
         // The panic hook reports a panic, and the next round tries again.
-        drop(catch_unwind(AssertUnwindSafe(|| recorder.run_upkeep())));
+        drop(catch_unwind(AssertUnwindSafe(|| {
+            recorder.others.run_upkeep()
+        })));
     }
 }
 
@@ -115,14 +150,15 @@ mod tests {
 
     #[test]
     fn command_latency_is_counted_in_buckets() {
-        let recorder = builder().unwrap().build_recorder();
+        let (recorder, handle) = recorder().unwrap();
         metrics::with_local_recorder(&recorder, || {
             metrics::histogram!("quicraft_command_seconds", "group" => "notes/0").record(0.02);
         });
-        let text = recorder.handle().render();
+        let text = handle.render();
         for expected in [
             r#"quicraft_command_seconds_bucket{group="notes/0",le="0.01"} 0"#,
             r#"quicraft_command_seconds_bucket{group="notes/0",le="0.03"} 1"#,
+            r#"quicraft_command_seconds_bucket{group="notes/0",le="+Inf"} 1"#,
             r#"quicraft_command_seconds_sum{group="notes/0"} 0.02"#,
             r#"quicraft_command_seconds_count{group="notes/0"} 1"#,
         ] {
@@ -131,8 +167,44 @@ mod tests {
     }
 
     #[test]
+    fn series_of_a_group_are_dropped_a_minute_after_their_last_handle() {
+        let (recorder, handle) = recorder().unwrap();
+        let _running = metrics::with_local_recorder(&recorder, || {
+            metrics::describe_counter!("quicraft_a_total", "Counts.");
+            metrics::counter!("quicraft_a_total", "group" => "deleted").increment(1);
+            metrics::gauge!("quicraft_b", "group" => "deleted").set(f64::NAN);
+            metrics::histogram!("quicraft_c", "group" => "deleted").record(1);
+            metrics::gauge!("quicraft_b", "group" => "differs").set(1);
+            metrics::counter!("application_total", "group" => "own").increment(1);
+            metrics::counter!("quicraft_a_total", "group" => "running")
+        });
+        let start = Instant::now();
+        let text_after = |seconds| {
+            let now = start + Duration::from_secs(seconds);
+            handle.groups.remove_unused(now);
+            handle.render()
+        };
+        assert_eq!(text_after(0), text_after(59));
+        assert!(text_after(59).contains(r#"quicraft_b{group="deleted"} NaN"#));
+        let text = text_after(60);
+        let lines: Vec<_> = text.lines().filter(|line| !line.is_empty()).collect();
+        assert_eq!(
+            lines,
+            [
+                "# TYPE application_total counter",
+                r#"application_total{group="own"} 1"#,
+                "# HELP quicraft_a_total Counts.",
+                "# TYPE quicraft_a_total counter",
+                r#"quicraft_a_total{group="running"} 0"#,
+                "# TYPE quicraft_b gauge",
+                r#"quicraft_b{group="differs"} 1"#,
+            ]
+        );
+    }
+
+    #[test]
     fn series_of_a_removed_peer_are_left_out() {
-        let recorder = builder().unwrap().build_recorder();
+        let (recorder, handle) = recorder().unwrap();
         metrics::with_local_recorder(&recorder, || {
             for peer in ["3", "33", "self"] {
                 metrics::gauge!("quicraft_link_up", "peer" => peer).set(0);
@@ -140,7 +212,7 @@ mod tests {
                 metrics::gauge!("application_clients", "peer" => peer).set(0);
             }
         });
-        let all = recorder.handle().render();
+        let all = handle.render();
         let kept = without_peers(&all, |peer| peer == 3);
         let mut dropped: Vec<_> = all.lines().filter(|line| !kept.contains(line)).collect();
         dropped.sort_unstable();
