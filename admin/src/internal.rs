@@ -3,6 +3,7 @@
 
 pub use crate::backup::input::Input;
 pub use crate::backup::output::is_standard_stream;
+pub use crate::load::{GroupLoad, measure_load};
 pub use crate::routes::NamedShard;
 pub use quicraft_identity::internal::approximately;
 

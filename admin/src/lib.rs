@@ -33,6 +33,7 @@ pub mod events;
 #[doc(hidden)]
 pub mod internal;
 pub mod links;
+mod load;
 #[cfg(feature = "logging")]
 pub mod logging;
 pub mod metrics;

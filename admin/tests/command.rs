@@ -65,6 +65,29 @@ fn members_are_shown_as_read_replicas() {
 }
 
 #[test]
+fn load_is_sorted_with_unknown_values_last() {
+    const LOAD: &str = r#"[
+        {"name": "meta", "leader": null, "bytes": null, "entries_per_second": null},
+        {"name": "notes/0", "leader": 1, "bytes": 20971520, "entries_per_second": 9.5},
+        {"name": "notes/1", "leader": 2, "bytes": 2048, "entries_per_second": 120.0}
+    ]"#;
+    assert_eq!(
+        output_for("groups --sort rate", LOAD),
+        "GROUP    LEADER  SIZE    ENTRIES/S\n\
+         notes/1  2       2 KiB   120.0\n\
+         notes/0  1       20 MiB  9.5\n\
+         meta     -       -       -\n"
+    );
+    for (arguments, expected) in [
+        ("groups --load --json", ["meta", "notes/0", "notes/1"]),
+        ("groups --sort size --json", ["notes/0", "notes/1", "meta"]),
+    ] {
+        let groups: serde_json::Value = serde_json::from_str(&output_for(arguments, LOAD)).unwrap();
+        assert_eq!([0, 1, 2].map(|row| &groups[row]["name"]), expected);
+    }
+}
+
+#[test]
 fn recorded_facts_have_the_recorded_diagnosis() {
     let response = DiagnosedOverview::new(serde_json::from_str(OVERVIEW).unwrap());
     let json = serde_json::to_string_pretty(&response).unwrap();

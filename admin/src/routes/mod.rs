@@ -75,6 +75,7 @@ pub(crate) fn router(context: Context, access: Access) -> Router {
         .route("/admin/overview", get(status::overview))
         .route("/admin/events", get(status::events))
         .route("/admin/status", get(status::status))
+        .route("/admin/load", get(status::load))
         .route("/admin/operations", get(operations::list))
         .merge(changes)
         .method_not_allowed_fallback(wrong_method)

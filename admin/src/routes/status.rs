@@ -20,6 +20,7 @@ use serde::Serialize;
 use super::context::{Access, Context};
 use crate::diagnosis::DiagnosedOverview;
 use crate::events::Recent;
+use crate::load::{GroupLoad, measure_load};
 use crate::overview::Overview;
 use crate::{Refusal, deadline_of};
 
@@ -59,6 +60,14 @@ pub(super) async fn overview(
     overview.can_change = access == Access::Full;
     overview.has_http_addresses = context.application.has_http_addresses();
     Ok(Json(DiagnosedOverview::new(overview)))
+}
+
+pub(super) async fn load(
+    State(context): State<Context>,
+    headers: HeaderMap,
+) -> Result<Json<Vec<GroupLoad>>, Refusal> {
+    let deadline = deadline_of(&headers, 2 * STATUS_TIMEOUT)?;
+    Ok(Json(measure_load(&context.manager, deadline).await?))
 }
 
 pub(super) async fn events(

@@ -1,8 +1,40 @@
 //! The status reports troubles that no request has run into yet.
 
 use quicraft::admin::internal::diagnosis::Severity;
+use quicraft::admin::internal::measure_load;
+use tokio::time::Instant;
 
-use crate::{cluster, diagnosis_when, increment, warns_of};
+use crate::{PATIENCE, cluster, diagnosis_when, increment, shard, warns_of};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_shows_the_shard_that_is_written() {
+    let cluster = cluster(3).await;
+    let node = cluster.node(1);
+    let key = "x".repeat(10_000);
+    increment(node, &key).await;
+    let writing = async {
+        loop {
+            increment(node, &key).await;
+        }
+    };
+    let loads = tokio::select! {
+        loads = measure_load(node.manager(), Instant::now() + PATIENCE) => loads.unwrap(),
+        () = writing => unreachable!(),
+    };
+
+    let written = shard(node, &key).name().clone();
+    let (hot, others): (Vec<_>, _) = loads.iter().partition(|load| load.name == written);
+    assert_eq!(others.len(), 2, "{loads:?}");
+    assert!(hot[0].bytes > Some(10_000), "{loads:?}");
+    for other in others {
+        assert!(other.bytes < Some(10_000), "{loads:?}");
+        assert!(
+            other.entries_per_second.unwrap() < hot[0].entries_per_second.unwrap(),
+            "{loads:?}"
+        );
+    }
+    cluster.shutdown().await.unwrap();
+}
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::RangedU64ValueParser;
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::Zone;
@@ -69,7 +69,14 @@ pub(crate) enum Command {
     /// List the nodes
     Members,
     /// List the groups, with their leaders and replicas
-    Groups,
+    Groups {
+        /// Show each group's size and write rate instead, which takes 2 s to measure
+        #[arg(long)]
+        load: bool,
+        /// Show the load, with the largest or the busiest group first
+        #[arg(long, value_name = "COLUMN")]
+        sort: Option<LoadColumn>,
+    },
     /// List the recent events of the node
     Events,
     /// Add a node, which must be started with an empty data directory
@@ -287,4 +294,11 @@ pub(crate) enum Rebalance {
     Resume,
     /// Show the progress until no replica is left to move
     Wait,
+}
+
+/// A column by which the load of the groups can be sorted.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum LoadColumn {
+    Size,
+    Rate,
 }

@@ -59,7 +59,10 @@ async fn run(session: &Session, command: Command) -> Result<ExitCode, Failure> {
     let result = match command {
         Command::Status { verbose, check } => return status::run(session, verbose, check).await,
         Command::Members => reports::members(session).await,
-        Command::Groups => reports::groups(session).await,
+        Command::Groups { load, sort } if load || sort.is_some() => {
+            reports::load(session, sort).await
+        }
+        Command::Groups { .. } => reports::groups(session).await,
         Command::Events => reports::events(session).await,
         Command::Add { new, read_replica } => {
             let addition = if read_replica {

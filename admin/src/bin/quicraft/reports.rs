@@ -1,5 +1,10 @@
 //! The commands that only show the state of the cluster.
 
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use quicraft_admin::axum::http::Method;
+use quicraft_admin::internal::GroupLoad;
 use quicraft_admin::internal::overview::{Life, MemberSeen, NodeSeen, Overview, Role};
 use quicraft_manager::replication::{MoveStage, Rebalancing};
 use quicraft_manager::{Labelled, NodeStanding};
@@ -7,10 +12,15 @@ use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use crate::arguments::LoadColumn;
 use crate::session::{Failure, PAUSE, Session, list, table};
+use crate::status::bytes;
 
 /// The number of groups that an event names.
 const GROUPS_NAMED_MAX: usize = 3;
+
+/// The timeout for the load, which needs two reports of every node.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn members(session: &Session) -> Result<(), Failure> {
     let overview = session.overview().await?;
@@ -67,6 +77,31 @@ pub(crate) async fn groups(session: &Session) -> Result<(), Failure> {
     session.print(
         &groups,
         &table(["GROUP", "HEALTH", "LEADER", "LAG", "REPLICAS"], rows),
+    )
+}
+
+pub(crate) async fn load(session: &Session, sort: Option<LoadColumn>) -> Result<(), Failure> {
+    let mut groups: Vec<GroupLoad> = session
+        .client()?
+        .request(Method::GET, "/admin/load", &Value::Null, LOAD_TIMEOUT)
+        .await?;
+    let rate = |group: &GroupLoad| group.entries_per_second.unwrap_or(f64::NEG_INFINITY);
+    match sort {
+        Some(LoadColumn::Size) => groups.sort_by_key(|group| Reverse(group.bytes)),
+        Some(LoadColumn::Rate) => groups.sort_by(|one, other| rate(other).total_cmp(&rate(one))),
+        None => {}
+    }
+    let rows = groups.iter().map(|group| {
+        [
+            group.name.to_string(),
+            list(group.leader),
+            list(group.bytes.map(bytes)),
+            list(group.entries_per_second.map(|rate| format!("{rate:.1}"))),
+        ]
+    });
+    session.print(
+        &groups,
+        &table(["GROUP", "LEADER", "SIZE", "ENTRIES/S"], rows),
     )
 }
 

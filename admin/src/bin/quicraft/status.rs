@@ -262,7 +262,7 @@ fn row(node: &NodeSeen) -> [String; 9] {
     ]
 }
 
-fn bytes(number: u64) -> String {
+pub(crate) fn bytes(number: u64) -> String {
     const KIB: u64 = 1 << 10;
     const LARGER_UNITS: [(u64, &str); 3] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
 

@@ -1,6 +1,6 @@
 //! The methods that operate a running cluster: leadership, status, health and backups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
@@ -215,6 +215,19 @@ impl RaftManager {
     ) -> Result<Vec<NodeActed>, ClusterError> {
         let runtime = self.runtime()?;
         Ok(broadcast::act(&runtime.cluster, nodes, groups, action, deadline).await)
+    }
+
+    /// Returns the size in bytes of each group's largest replica, by group ID, as far as the nodes report
+    /// it by `deadline`. This method is for Quicraft's other crates.
+    #[doc(hidden)]
+    pub fn group_sizes(&self, deadline: Instant) -> BoxFuture<'_, BTreeMap<u64, u64>> {
+        Box::pin(async move {
+            let Ok(runtime) = self.runtime() else {
+                return BTreeMap::new();
+            };
+            let table = runtime.cluster.peers().table();
+            runtime.planner.ask_sizes(&table, deadline).await
+        })
     }
 
     /// Returns the current health of this node. This does not block or contact a peer.

@@ -141,10 +141,18 @@ impl Planner {
         fetched.is_none_or(|at| at.elapsed() >= SIZES_LIFETIME)
     }
 
-    /// Protocol rule M14: asks the nodes for the sizes of their replicas.
     async fn fetch_sizes(&self, table: &Table) {
+        let bytes = self.ask_sizes(table, self.cluster.ask_deadline()).await;
+        *lock(&self.sizes) = Sizes {
+            bytes: Arc::new(bytes),
+            fetched: Some(Instant::now()),
+        };
+    }
+
+    /// Protocol rule M14: asks the nodes for the sizes of their replicas. Returns the size in bytes of each
+    /// group's largest replica, by group ID.
+    pub(crate) async fn ask_sizes(&self, table: &Table, deadline: Instant) -> BTreeMap<u64, u64> {
         let cluster = &self.cluster;
-        let deadline = cluster.ask_deadline();
         let nodes: Vec<_> = table
             .rows
             .keys()
@@ -161,9 +169,6 @@ impl Planner {
                 *largest = size.max(*largest);
             }
         }
-        *lock(&self.sizes) = Sizes {
-            bytes: Arc::new(bytes),
-            fetched: Some(Instant::now()),
-        };
+        bytes
     }
 }
