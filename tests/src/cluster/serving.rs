@@ -47,6 +47,11 @@ impl<A: Application> ServingNodes<A> {
         lock(&self.0).values().choose(rng).cloned()
     }
 
+    /// Returns all nodes, ordered by ID.
+    pub fn all(&self) -> Vec<ClientAccess<A>> {
+        lock(&self.0).values().cloned().collect()
+    }
+
     /// Returns the access to `node`, if it serves.
     pub fn of(&self, node: u64) -> Option<ClientAccess<A>> {
         lock(&self.0).get(&node).cloned()

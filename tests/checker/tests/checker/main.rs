@@ -7,3 +7,4 @@ mod brute_force;
 mod cluster;
 mod durability;
 mod history;
+mod named;

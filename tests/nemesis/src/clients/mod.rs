@@ -4,6 +4,7 @@
 mod client;
 mod failover;
 mod lapse;
+mod named;
 mod proposals;
 mod timers;
 
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 
 use self::client::Client;
 use self::failover::follow_failovers;
+pub(crate) use self::named::{NAME_PREFIX, NamedClients, Shared as NamedShared};
 pub(crate) use self::proposals::{Proposal, Proposals};
 pub(crate) use self::timers::TimerClients;
 use crate::cluster::{App, Cluster, Contents, Proposer};

@@ -11,7 +11,7 @@ use super::app::App;
 use super::features::Durability;
 use super::leaderships::Leaderships;
 use super::lifecycle::Cluster;
-use super::plan::{CREATED, FAMILY, REPLICAS, RETIRED};
+use super::plan::{CREATED, FAMILY, REPLICAS, RETIRED, TENANTS};
 use crate::disk::Storage;
 use crate::kv::Version;
 use crate::ledger::{AnyShard, InMemory, Incompatible, OnDisk, OnDiskSettings};
@@ -74,8 +74,19 @@ impl Cluster {
                 (false, Version::Two) => builder.shards::<InMemory<true>>(name, count),
             };
         }
+        if features.has_named_shards {
+            builder = match (features.is_durable(id), version) {
+                (true, _) => builder.durable_named_shards::<OnDisk>(TENANTS, settings),
+                (false, _) if cannot_load => builder.named_shards::<Incompatible>(TENANTS),
+                (false, Version::One) => builder.named_shards::<InMemory<false>>(TENANTS),
+                (false, Version::Two) => builder.named_shards::<InMemory<true>>(TENANTS),
+            };
+        }
         if features.has_factor {
             builder = builder.replicas(FAMILY, REPLICAS);
+            if features.has_named_shards {
+                builder = builder.replicas(TENANTS, REPLICAS);
+            }
             if other == Some((RETIRED, 1)) {
                 builder = builder.replicas(RETIRED, REPLICAS);
             }

@@ -41,7 +41,7 @@ impl Opened {
         }
     }
 
-    /// Returns all open groups.
+    /// Returns all open groups, other than named shards.
     pub fn all(&self) -> Vec<(GroupName, Hosted)> {
         let names = match self.api.get() {
             Some(node) => node.manager().group_names(),

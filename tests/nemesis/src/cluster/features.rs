@@ -56,6 +56,8 @@ pub struct Features {
     pub has_few_sessions: bool,
     /// Whether a node joins as a read replica.
     pub has_read_replica: bool,
+    /// Whether clients create, restore and delete named shards.
+    pub has_named_shards: bool,
 }
 
 impl Features {
@@ -89,9 +91,11 @@ impl Features {
             has_few_sessions: percent(50),
             has_repair: false,
             has_read_replica: false,
+            has_named_shards: false,
         };
         let has_repair = features.has_factor && percent(25);
         features.has_read_replica = percent(33);
+        features.has_named_shards = percent(50);
         if !has_repair {
             return features;
         }
@@ -172,6 +176,7 @@ impl fmt::Display for Features {
             (self.has_rare_snapshots, "rare snapshots"),
             (self.has_few_sessions, "few sessions"),
             (self.has_read_replica, "read replica"),
+            (self.has_named_shards, "named shards"),
         ];
         let names = named.into_iter().filter_map(|it| it.0.then_some(it.1));
         f.write_str(&Vec::from_iter(names).join(", "))

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{Config, ReadPolicy};
-use quicraft_manager::{FactoryError, Group, GroupName, GroupSpec, RaftManager};
+use quicraft_manager::{FactoryError, Group, GroupName, GroupSpec, GroupStatus, RaftManager};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds};
 use tokio::time::Instant;
@@ -78,6 +78,12 @@ impl<C: Release> HostedIn<C> {
             opening: OPENINGS.fetch_add(1, Ordering::Relaxed),
         })
     }
+}
+
+/// Returns the error with which a shard has failed, unless it was simply stopped.
+pub fn failure_of(status: &GroupStatus) -> Option<String> {
+    let stopped = Fatal::<KvTypes>::Stopped.to_string();
+    status.failure.clone().filter(|error| *error != stopped)
 }
 
 impl Hosted {
@@ -159,10 +165,7 @@ impl Hosted {
                 Ok(()) | Err(Fatal::Stopped) => None,
                 Err(error) => Some(error.to_string()),
             },
-            it => {
-                let stopped = Fatal::<KvTypes>::Stopped.to_string();
-                it.group.status().failure.filter(|error| *error != stopped)
-            }
+            it => failure_of(&it.group.status())
         )
     }
 

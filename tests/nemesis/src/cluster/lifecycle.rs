@@ -58,8 +58,8 @@ pub struct Cluster {
     /// Each node's second process, its directory, and whether that is a copy of the node's own.
     duplicates: BTreeMap<u64, (Transport, TempDir, bool)>,
     /// Descriptions of failures in background tasks.
-    pub(super) problems: Arc<Mutex<Vec<String>>>,
-    pub(super) online_backups: Arc<Mutex<Vec<OnlineBackup>>>,
+    pub(crate) problems: Arc<Mutex<Vec<String>>>,
+    pub(crate) online_backups: Arc<Mutex<Vec<OnlineBackup>>>,
     /// The number of crashes that interrupted a snapshot file.
     pub interrupted_snapshots: usize,
     /// The clocks from which the nodes take the time of their commands.

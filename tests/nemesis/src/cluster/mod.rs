@@ -34,12 +34,12 @@ pub use self::app::{App, ClientAccess, Node, Opened};
 pub use self::commits::Commits;
 pub use self::damage::Damage;
 pub use self::features::{Durability, Features};
-pub use self::hosted::{Hosted, HostedIn};
+pub use self::hosted::{Hosted, HostedIn, failure_of};
 pub use self::leaderships::Leaderships;
 pub use self::lifecycle::Cluster;
 pub use self::plan::{
-    CREATED, FAMILY, Plan, Preset, REPLICAS, RETIRED, begins_alone, only_shard, scratch_group,
-    zone_of,
+    COMMAND_BYTES_MAX, CREATED, FAMILY, Plan, Preset, REPLICAS, RETIRED, TENANTS, begins_alone,
+    only_shard, scratch_group, zone_of,
 };
 pub use self::proposer::Proposer;
 pub use self::recovery::{Contents, OnlineBackup, Source};

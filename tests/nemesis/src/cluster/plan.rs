@@ -24,6 +24,11 @@ pub const FAMILY: &str = "orders";
 pub const RETIRED: &str = "retired";
 /// The set of one shard that only release 2 declares.
 pub const CREATED: &str = "created";
+/// The set of named shards. It has the replication factor of [`FAMILY`].
+pub const TENANTS: &str = "tenants";
+/// The size limit of a command in runs with named shards. It is low, so that a state can exceed it and
+/// still be copied within a second.
+pub const COMMAND_BYTES_MAX: usize = 32 << 10;
 /// The initial replication factor, in runs that have one.
 pub const REPLICAS: usize = 3;
 

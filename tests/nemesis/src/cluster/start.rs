@@ -78,10 +78,14 @@ impl Cluster {
             }
             manager.rebuild_after = self.plan.rebuilds_lost_nodes().then_some(REBALANCE_DELAY);
         }
+        let mut transport = state.preset.transport();
+        if self.plan.features.has_named_shards {
+            transport.entry_bytes_max = super::COMMAND_BYTES_MAX;
+        }
         NodeConfig {
             members: self.cluster_spec(id).members,
             dial: quicraft_transport::Dial::Eager,
-            transport: state.preset.transport(),
+            transport,
             manager,
             versions: state.protocol.versions(),
             release: state.version.number(),

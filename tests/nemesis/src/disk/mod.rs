@@ -6,8 +6,10 @@
 //! - [`Image`]: the stored data of a node that is not running. [`FileDamage`] corrupts it.
 //! - [`Storage`]: the open storage of a running node.
 //! - [`StateFiles`]: the files of the states that survive a restart.
+//! - [`StoredFile`]: the contents of any file of a running node.
 //! - [`GroupDisk`], [`ObservedLog`]: the snapshot and the log of one group.
 
+mod files;
 mod group;
 mod image;
 mod log;
@@ -22,6 +24,7 @@ mod volume;
 use quicraft_manager::storage::internal::simulation::{Disk, DiskFile};
 use quicraft_tests::lock;
 
+pub use self::files::{StoredFile, files_in};
 pub use self::group::{DiskView, GroupDisk};
 pub use self::image::{FileDamage, Image};
 pub use self::log::ObservedLog;

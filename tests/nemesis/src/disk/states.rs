@@ -79,11 +79,15 @@ impl StateFiles {
             .map_err(io::Error::other)?;
         let empty = || vec![Stored::default()];
         files.versions.entry(number).or_insert_with(empty);
-        Ok(StateFile {
+        Ok(self.file(number, power))
+    }
+
+    pub(crate) fn file(&self, number: u64, power: &Power) -> StateFile {
+        StateFile {
             files: self.clone(),
             number,
             power: power.clone(),
-        })
+        }
     }
 }
 

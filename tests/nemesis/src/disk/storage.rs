@@ -22,6 +22,7 @@ use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
+use super::files::{StoredFile, files_in, files_on};
 use super::group::{GroupDisk, Snapshots};
 use super::image::{FileDamage, Image};
 use super::power::Power;
@@ -146,6 +147,18 @@ impl Storage {
     /// Returns the groups that have a log.
     pub fn groups(&self) -> Vec<GroupId> {
         self.store.groups()
+    }
+
+    /// Returns the files of the log store.
+    pub fn log_files(&self) -> Vec<StoredFile> {
+        files_on(&*self.files)
+    }
+
+    /// Returns the snapshot files, and the directories of the durable states.
+    pub fn state_files(&self) -> Vec<StoredFile> {
+        let mut files = files_on(&*self.snapshot_files);
+        files.extend(files_in(&self.states.directory()));
+        files
     }
 
     /// Deletes the log and the snapshot of a group.

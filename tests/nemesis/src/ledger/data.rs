@@ -13,6 +13,7 @@ use quicraft::Context;
 use serde::{Deserialize, Serialize};
 
 use super::oracle::{History, Oracle};
+use super::record::Record;
 use crate::kv::{Content, KvCommand, KvResponse, Order, Version, hashed};
 
 /// The number and the delay of the timer that the switch to release 2 sets.
@@ -49,6 +50,8 @@ pub enum Action {
     Backlog(u32),
     /// Changes nothing, but uses up bandwidth.
     Ballast(Bytes),
+    /// Appends a record.
+    Append(Record),
 }
 
 /// A question that any node can ask.
@@ -60,6 +63,8 @@ pub enum Query {
     Fired(u64),
     /// Asks how many timers of all backlogs have fired.
     Backlogs,
+    /// Asks for the number of records.
+    Records,
 }
 
 /// The result of an [`Action`].
@@ -73,6 +78,13 @@ pub enum Outcome {
     Backlog(u64),
     /// The command has changed nothing.
     Unchanged,
+    /// The record has been appended.
+    Appended {
+        /// The number of the shard that has applied the command.
+        shard: u32,
+        /// The position of the record.
+        position: usize,
+    },
 }
 
 /// The response to a [`Command`].
@@ -110,6 +122,8 @@ pub struct Ledger {
     padding: Padding,
     /// The registers.
     pub content: Content,
+    /// The records, which only named shards have.
+    pub records: Vec<Record>,
     /// All timers that have been set, by number.
     pub timers: BTreeMap<u64, Timer>,
     /// The timers that have not fired, with the times at which they are due.
@@ -135,6 +149,29 @@ impl Ledger {
     pub const DIFFERENT: u64 = 1;
     /// The [flaw](Self::flaw) that makes the digest of a state on disk fail, as a damaged page does.
     pub const UNREADABLE: u64 = 2;
+
+    /// Returns the release to which the state has been migrated.
+    pub(crate) const fn release(&self) -> Version {
+        match self.switched_at {
+            Some(_) => Version::Two,
+            None => Version::One,
+        }
+    }
+
+    pub(crate) fn record_numbers(&self) -> Vec<u64> {
+        self.records.iter().map(Record::number).collect()
+    }
+
+    /// Turns the ledger into the first state of a new shard, with this many bytes of padding or the
+    /// default. That shard has its own time and its own events.
+    pub(crate) fn into_seed(self, padding: Option<usize>) -> Self {
+        let padding = padding.map(|bytes| Padding(vec![b' '; bytes].into()));
+        Self {
+            padding: padding.unwrap_or_default(),
+            history: History::default(),
+            ..self
+        }
+    }
 }
 
 /// A number that can be changed through a shared reference. It is 0 in an undamaged state.
@@ -166,6 +203,7 @@ impl Ledger {
             Query::Register(register) => self.content.value(register),
             Query::Fired(timer) => Some(self.timers.get(&timer)?.fired.into()).filter(|&it| it > 0),
             Query::Backlogs => Some(self.backlog_total - u64::from(self.backlog.0)),
+            Query::Records => Some(self.records.len() as u64),
         }
     }
 
@@ -221,6 +259,13 @@ impl Ledger {
                 Outcome::Backlog(self.backlog_total)
             }
             Action::Ballast(_) => Outcome::Unchanged,
+            Action::Append(record) => {
+                self.records.push(record);
+                Outcome::Appended {
+                    shard: context.shard().shard().unwrap_or_default(),
+                    position: self.records.len() - 1,
+                }
+            }
         };
         let is_larger = version == Version::Two;
         let served_by = is_larger.then(|| "a node that runs release 2".to_owned());

@@ -20,6 +20,12 @@ impl<const IS_NEW: bool> AsRef<Ledger> for InMemory<IS_NEW> {
     }
 }
 
+impl<const IS_NEW: bool> From<Ledger> for InMemory<IS_NEW> {
+    fn from(ledger: Ledger) -> Self {
+        Self(ledger)
+    }
+}
+
 impl<const IS_NEW: bool> StateMachine for InMemory<IS_NEW> {
     type Command = Command;
     type Response = Response;

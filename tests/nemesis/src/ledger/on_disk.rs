@@ -38,6 +38,25 @@ pub struct OnDisk {
     settings: OnDiskSettings,
 }
 
+impl OnDisk {
+    /// Returns a state that belongs to no node, and can only be saved.
+    pub(super) fn detached(ledger: Ledger, power: &Power) -> Self {
+        let settings = OnDiskSettings {
+            files: StateFiles::default(),
+            power: power.clone(),
+            version: ledger.release(),
+            cannot_load: false,
+            streams_digests: false,
+        };
+        Self {
+            ledger,
+            bookmarks: Vec::new(),
+            file: settings.files.file(0, power),
+            settings,
+        }
+    }
+}
+
 impl AsRef<Ledger> for OnDisk {
     fn as_ref(&self) -> &Ledger {
         &self.ledger

@@ -75,6 +75,12 @@ impl Oracle {
         seeds.keys().any(|it| it.0 == *shard && it.2.is_some())
     }
 
+    /// Forgets the fencing tokens of a set of named shards, whose numbers a restore may free again.
+    pub(crate) fn forget_tokens(&self, set: &str) {
+        let mut tokens = self.tokens.borrow_mut();
+        tokens.retain(|shard, _| shard.family() != set);
+    }
+
     /// Sets whether a shard may continue from an earlier event, as after a restore of its majority.
     pub(crate) fn allow_forks(&self, is_allowed: bool) {
         self.allows_forks.set(is_allowed);

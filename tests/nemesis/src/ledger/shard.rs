@@ -37,11 +37,15 @@ fn typed<S: StreamingStateMachine>(node: &Node, name: &GroupName) -> Option<Shar
 }
 
 impl AnyShard {
-    /// Returns the shard `name` if `node` declares it, whether or not the node has a replica.
+    /// Returns the numbered shard `name` if `node` declares it, whether or not the node has a replica.
     pub fn of(node: &Node, name: &GroupName) -> Option<Self> {
         let one = typed(node, name).map(Self::One);
         one.or_else(|| typed(node, name).map(Self::Two))
             .or_else(|| typed(node, name).map(Self::OnDisk))
+    }
+
+    pub(crate) fn name(&self) -> &GroupName {
+        on_any!(self, it => it.name())
     }
 
     pub(crate) async fn propose(&self, action: Action) -> Result<Outcome, Error> {
@@ -64,6 +68,11 @@ impl AnyShard {
     /// Returns how many timers of all backlogs have fired.
     pub(crate) async fn fired_in_backlogs(&self) -> Result<u64, Error> {
         Ok(on_any!(self, it => it.query(Query::Backlogs).await)?.unwrap_or(0))
+    }
+
+    pub(crate) async fn count_records(&self) -> Result<usize, Error> {
+        let count = on_any!(self, it => it.query(Query::Records).await)?;
+        Ok(count.unwrap_or(0) as usize)
     }
 
     pub(crate) async fn wait_for_answer(&self, query: Query) -> Result<Option<u64>, Error> {

@@ -10,7 +10,7 @@ use super::injector::{Injector, Majority};
 use super::observe::Observer;
 use super::play::CHECK_INTERVAL;
 use super::schedule::{LastingFault, Outage};
-use super::steady;
+use super::{named, steady};
 use crate::clients::Clients;
 use crate::cluster::{Cluster, Tail};
 use crate::trace::Trace;
@@ -53,6 +53,9 @@ pub(super) async fn check(
         if problems.is_empty() {
             let since = *serves_since.get_or_insert(round);
             if since.elapsed() >= HOLD {
+                let limit = SERVE_TIMEOUT + slow_syncs;
+                let nodes = &majority.nodes;
+                Box::pin(named::check_service(injector, observer, nodes, limit)).await;
                 steady::check(outage, &majority, injector, observer).await;
                 return Some(since - began);
             }

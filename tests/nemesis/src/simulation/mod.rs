@@ -20,6 +20,7 @@ mod judge;
 mod large;
 mod liveness;
 mod mistake;
+mod named;
 mod observe;
 mod play;
 mod replicas;

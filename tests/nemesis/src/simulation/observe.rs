@@ -13,7 +13,7 @@ use quicraft_transport::LinkState;
 use tokio::time::Instant;
 
 use super::view::{self, hash};
-use crate::cluster::{Cluster, Hosted, Node};
+use crate::cluster::{Cluster, Hosted, Node, TENANTS, failure_of};
 use crate::kv::{EntryId, Promotion, Version, demands_release_two};
 use crate::trace::Trace;
 
@@ -224,13 +224,8 @@ impl Observer {
         let mut groups: Vec<_> = meta.into_iter().collect();
         for (name, hosted) in node.opened.all() {
             self.compare(node.id, &name, &hosted);
-            let is_locked_out = |it: &str| node.version == Version::One && demands_release_two(it);
-            let failure = hosted.failure().filter(|it| !is_locked_out(it));
-            if let Some(error) = failure.filter(|_| node.storage.failure().is_none()) {
-                self.violate(format_args!(
-                    "{name} has failed on node {}: {error}",
-                    node.id
-                ));
+            if let Some(error) = hosted.failure() {
+                self.check_failure(node, &name, &error);
             }
             groups.push(match &hosted {
                 Hosted::One(hosted) => view::group(hosted),
@@ -240,6 +235,7 @@ impl Observer {
         }
         if cluster.plan().uses_api {
             self.check_shards(node);
+            groups.extend(self.named_shards(node));
         }
         let links = node.transport.status();
         let held = links.iter().map(|link| {
@@ -280,6 +276,32 @@ impl Observer {
             if matches!(reason, Reason::ReplicasDiffer { .. }) {
                 self.violate(format_args!("the product reports that {reason}"));
             }
+        }
+    }
+
+    /// Returns the views of the named shards on `node`, and checks that none has failed.
+    fn named_shards(&mut self, node: &Node) -> Vec<GroupView> {
+        let mut views = Vec::new();
+        for status in node.manager.group_status() {
+            if status.name.family() != TENANTS || node.cannot_load {
+                continue;
+            }
+            if let Some(error) = failure_of(&status) {
+                self.check_failure(node, &status.name, &error);
+            }
+            views.push(view::status(node.id, &status));
+        }
+        views
+    }
+
+    /// Reports the failure of a group, unless its node has an outdated release or a damaged log.
+    fn check_failure(&mut self, node: &Node, name: &GroupName, error: &str) {
+        let is_locked_out = node.version == Version::One && demands_release_two(error);
+        if !is_locked_out && node.storage.failure().is_none() {
+            self.violate(format_args!(
+                "{name} has failed on node {}: {error}",
+                node.id
+            ));
         }
     }
 

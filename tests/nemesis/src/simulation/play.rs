@@ -16,8 +16,8 @@ use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::{Disaster, Remedy, Schedule, Step};
 use super::spec::{Kind, SimulationSpec, round};
-use super::{answers, isolation, liveness, replicas};
-use crate::clients::{Clients, Pace, TimerClients, Workload};
+use super::{answers, isolation, liveness, named, replicas};
+use crate::clients::{Clients, NamedClients, Pace, TimerClients, Workload};
 use crate::cluster::{CREATED, Cluster, Contents, Node, Plan, Tail, only_shard};
 use crate::trace::{Datagram, Trace};
 
@@ -95,7 +95,9 @@ impl Simulation {
         let mut timers = features
             .has_timers
             .then(|| TimerClients::start(&cluster, 0));
-        let (mut injector, mut report) = (Injector::new(cluster), Report::default());
+        let named = NamedClients::start(&cluster, &trace);
+        let mut injector = Injector::new(cluster, named);
+        let mut report = Report::default();
         let mut steps = VecDeque::from(self.schedule.steps());
         let mut played = Duration::ZERO;
         let mut durability = Durability::new(&self.plan.groups);
@@ -139,8 +141,11 @@ impl Simulation {
         }
         injector.finish_protocol_upgrade();
         if let Some(outage) = outage {
+            // A new shard might depend on the nodes that stay faulty.
+            injector.named.set_racing(false);
             let checked = liveness::check(outage, &mut injector, &clients, &mut observer, &trace);
             report.served_after = checked.await;
+            injector.named.set_racing(true);
         }
         let mut healed = heal(&mut injector, &mut observer, &trace).await;
         // Members cannot change while a shard that no node runs is waiting to be retired.
@@ -186,6 +191,7 @@ impl Simulation {
             )
             .await;
         }
+        injector.named.set_racing(false);
         let (history, proposals) = clients.finish().await;
         trace.record("clients have ended");
         let requests = history.operations().len();
@@ -200,10 +206,17 @@ impl Simulation {
             (problems, timers_set) = timers.finish().await;
             problems.into_iter().for_each(|it| observer.violate(it));
         }
+        if features.has_named_shards {
+            Box::pin(named::check(&mut injector, &mut observer)).await;
+        }
         self.equal(&mut injector, &mut observer).await;
         check_proposals(&injector.cluster, &proposals, &mut observer).await;
         if self.plan.uses_api {
             replicas::check(&injector.cluster, &mut observer).await;
+            if features.has_named_shards {
+                Box::pin(named::check_deletion(&mut injector, &mut observer)).await;
+                injector.named.stop();
+            }
             replicas::check_flaw(&injector.cluster, &mut observer).await;
             let problems = injector.cluster.problems();
             problems.into_iter().for_each(|it| observer.violate(it));
@@ -216,6 +229,7 @@ impl Simulation {
         ];
         let counts = std::mem::take(&mut injector.repairs.counts)
             .into_iter()
+            .chain(injector.named.counts())
             .chain(counts);
         let counts = counts.filter(|&(_, count)| count > 0);
         report.repairs = counts
@@ -309,6 +323,8 @@ impl Simulation {
     async fn members(&self, injector: &mut Injector, observer: &mut Observer) {
         const STEP: Duration = Duration::from_secs(2);
         let (deadline, mut paused) = (Instant::now() + MEMBERSHIP_TIMEOUT, Duration::ZERO);
+        // Replicas are never spread evenly while shards come and go.
+        injector.named.set_racing(!self.plan.features.has_factor);
         while !injector.settle() {
             if injector.awaits_only_leaders() {
                 paused = BALANCE_PAUSE_MAX.min(paused + STEP);
@@ -323,6 +339,7 @@ impl Simulation {
             watch(injector, observer, Instant::now() + STEP).await;
         }
         injector.leave();
+        injector.named.set_racing(true);
     }
 
     /// Waits until all nodes have the same state, then compares them.
@@ -365,7 +382,9 @@ impl Simulation {
                 .cloned();
             permanent.extend(created.map(|it| it.id));
             let mut stored = node.storage.groups().into_iter();
-            if let Some(group) = stored.find(|id| !permanent.contains(&id.get())) {
+            // The named shards have a check of their own.
+            let is_deleted = |id| !permanent.contains(&id) && named::number_of(id).is_none();
+            if let Some(group) = stored.find(|id| is_deleted(id.get())) {
                 return Some(format!(
                     "node {} keeps the log of deleted group {group}",
                     node.id
@@ -411,6 +430,7 @@ async fn survive(
     let Some(promise) = injector.destroy(disaster).await else {
         return true;
     };
+    injector.named.interrupt();
     let (history, proposals) = clients.finish().await;
     check_history(&history, report, observer);
     let problems = timers.take().map(TimerClients::abort);
@@ -435,6 +455,7 @@ async fn survive(
             check_survivors(&contents, &proposals, &promise, observer);
             observer.start_over();
             clients.resume(&injector.cluster, &contents);
+            injector.named.resume();
             *timers = problems.map(|_| TimerClients::start(&injector.cluster, 1));
             true
         }
@@ -481,6 +502,7 @@ async fn make_mistake(
     }
     observer.healed = None;
     clients.resume(&injector.cluster, &outcome?);
+    injector.named.resume();
     *timers = timer_problems.map(|_| TimerClients::start(&injector.cluster, durability.mistakes));
     Ok(())
 }

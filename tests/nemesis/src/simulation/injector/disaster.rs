@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
-use quicraft_manager::GroupRecord;
+use quicraft_manager::{GroupName, GroupRecord};
 use quicraft_tests::directory::new_directory;
 use quicraft_tests::managed::meta_name;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Injector, STOP};
-use crate::cluster::{Contents, Next, Node, Source, Tail};
+use crate::cluster::{Contents, Next, Node, Source, TENANTS, Tail};
 use crate::kv::Version;
 use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Remedy};
@@ -34,6 +34,13 @@ pub(in crate::simulation) enum Promise {
     All(Vec<Self>),
 }
 
+/// Returns the groups in which `node` considers itself a voter.
+pub(super) fn voted_groups(node: &Node) -> BTreeSet<GroupName> {
+    let groups = node.manager.group_status().into_iter();
+    let voted = groups.filter(|group| group.voters.contains(&node.id));
+    voted.map(|group| group.name).collect()
+}
+
 impl Injector {
     /// Stops all nodes, and erases those that `disaster` destroys. Returns `None`, and destroys
     /// nothing, if the data could not be brought back.
@@ -44,6 +51,7 @@ impl Injector {
         let Remedy::Recover(other) = disaster.remedy else {
             let began = self.cluster.online_backups().pop()?.began;
             (1..=self.nodes).for_each(|node| self.cluster.erase(node));
+            self.named.expect_before(began);
             return Some(Promise::AcknowledgedBefore(began));
         };
         let survivors: BTreeSet<_> = other.into_iter().chain([disaster.node]).collect();
@@ -61,6 +69,7 @@ impl Injector {
         let mut applied = Vec::new();
         for &survivor in &survivors {
             applied.push(self.applied_on(survivor).await);
+            self.expect_tenants_of(survivor, |_| true).await;
             self.cluster.stop(survivor, STOP).await;
         }
         Some(Promise::Applied(applied))
@@ -75,19 +84,28 @@ impl Injector {
         contents
     }
 
+    /// Expects the named shards that `node` knows to survive, and the records that it has applied in the
+    /// groups for which `counts` holds.
+    pub(super) async fn expect_tenants_of(
+        &mut self,
+        node: u64,
+        counts: impl Fn(&GroupName) -> bool,
+    ) {
+        if let Some(node) = self.cluster.running(node) {
+            self.named.expect_held_by(node, counts).await;
+        }
+    }
+
     /// Returns whether `nodes` vote in every shard, and are not about to give one of them up.
     fn have_all_shards(&self, nodes: &BTreeSet<u64>) -> bool {
         let running = || nodes.iter().filter_map(|&it| self.cluster.running(it));
         let mut shards = running().flat_map(|it| it.cluster_state().groups.clone());
         let is_kept = |(name, group): (_, GroupRecord)| {
             let mut voters = running().filter(|it| group.voters.contains(&it.id));
-            let votes = |it: &Node| {
-                it.opened
-                    .get(&name)
-                    .is_some_and(|own| own.voters().contains(&it.id))
-            };
+            let votes = |node: &Node| voted_groups(node).contains(&name);
             // A node refuses to export or recover a shard that its release does not declare.
-            let is_declared = running().all(|it| it.shard(&name).is_some());
+            let is_declared =
+                name.family() == TENANTS || running().all(|it| it.shard(&name).is_some());
             voters.any(votes) && is_declared || name == meta_name()
         };
         running().count() == nodes.len() && shards.all(is_kept)

@@ -70,9 +70,11 @@ impl Injector {
         }
         sleep(REACTION).await;
         let mut applied = Vec::new();
-        for &survivor in self.members.difference(&lost) {
+        for survivor in &self.members - &lost {
             applied.push(self.applied_on(survivor).await);
+            self.expect_tenants_of(survivor, |_| true).await;
         }
+        self.named.expect_before(Instant::now());
         self.cluster.commits.start_over(lost);
         let backup = self.cluster.online_backups().pop();
         let backup = backup.map(|it| Promise::AcknowledgedBefore(it.began));
@@ -149,13 +151,18 @@ impl Injector {
             .await?;
         let contents = self.read_everywhere().await?;
         let mut intact = contents.clone();
+        let backed_up = self.cluster.online_backups().pop();
+        let backed_up = backed_up.map(|backup| backup.began);
         let state = self.member_from(1).ok_or("no node runs")?.cluster_state();
         for group in report
             .groups
             .iter()
             .filter(|it| it.loss != DataLoss::Nothing)
         {
-            intact.remove(&state.groups[&group.name].id);
+            if let Some(record) = state.groups.get(&group.name) {
+                intact.remove(&record.id);
+            }
+            self.named.allow_loss(&group.name, backed_up);
             self.repairs
                 .count(match group.chosen.is_some_and(|it| it.node.is_none()) {
                     true => "shards repaired from a backup",

@@ -39,6 +39,7 @@ use self::repair::Repairs;
 use self::tolerance::Tolerance;
 use super::impairment::Impairment;
 use super::schedule::Step;
+use crate::clients::NamedClients;
 use crate::cluster::{Cluster, Directory, Next, Protocol, Tail, zone_of};
 use crate::disk::SyncTime;
 use crate::kv::Version;
@@ -52,6 +53,8 @@ const MOVES: u8 = 100;
 #[derive(Debug)]
 pub(super) struct Injector {
     pub(super) cluster: Cluster,
+    /// The clients of the named shards, which must know what each disaster and mistake may lose.
+    pub(super) named: NamedClients,
     /// The number of nodes ever started. IDs start at 1.
     nodes: u64,
     /// The nodes that should be members at the end.
@@ -89,8 +92,9 @@ pub(super) struct Injector {
 }
 
 impl Injector {
-    pub(super) fn new(cluster: Cluster) -> Self {
+    pub(super) fn new(cluster: Cluster, named: NamedClients) -> Self {
         Self {
+            named,
             nodes: cluster.plan().nodes,
             members: (1..=cluster.plan().nodes).collect(),
             read_replicas: ReadReplicas::default(),

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
-use crate::cluster::{FAMILY, Node, REPLICAS};
+use crate::cluster::{FAMILY, Node, REPLICAS, TENANTS};
 
 /// A factor that gives every node a replica.
 const EVERYWHERE: usize = 100;
@@ -14,7 +14,11 @@ const EVERYWHERE: usize = 100;
 impl Injector {
     pub(super) fn set_replicas(&self, by: u64, replicas: usize) {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let has_tenants = self.cluster.plan().features.has_named_shards;
         self.call(by, move |it| async move {
+            if has_tenants {
+                drop(it.set_replication(TENANTS, replicas, deadline).await);
+            }
             drop(it.set_replication(FAMILY, replicas, deadline).await)
         });
     }
@@ -42,7 +46,8 @@ impl Injector {
         } else if state.replication_factor(&self.groups[0]) != Some(factor) {
             self.set_replicas(1, factor);
         } else if self.are_replicas_even(factor) {
-            if self.is_even(led_groups) {
+            // Leaders are balanced together with those of named shards, but not again after a deletion.
+            if self.cluster.plan().features.has_named_shards || self.is_even(led_groups) {
                 return std::mem::replace(&mut self.has_balanced, true);
             }
             self.awaits_only_leaders = true;

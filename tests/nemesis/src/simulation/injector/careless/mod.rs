@@ -20,8 +20,10 @@ use std::time::Duration;
 
 use quicraft_checker::durability::DurabilityChecker;
 use quicraft_manager::GroupName;
+use quicraft_tests::managed::meta_name;
 use tokio::time::Instant;
 
+use super::disaster::voted_groups;
 use super::{Injector, Promise};
 use crate::clients::Proposals;
 use crate::cluster::Contents;
@@ -149,6 +151,9 @@ impl<'a> Incident<'a> {
     ) -> Result<Contents, Violated> {
         let began = Instant::now();
         self.begin_checks(proposals);
+        if self.durability.may_have_forked {
+            self.interrupt_named_clients().await;
+        }
         let given_up = self.durability.writes_given_up();
         match self.mistake.action {
             RiskyAction::Restore(restore) => self.restore(restore).await?,
@@ -210,6 +215,23 @@ impl<'a> Incident<'a> {
         if self.durability.may_have_forked {
             Oracle::get().allow_forks(true);
             self.injector.cluster.commits.suspend();
+        }
+    }
+
+    /// Stops the clients of the named shards. A voter of the meta group that is spared must keep its
+    /// shards, and the records of those in which it votes.
+    async fn interrupt_named_clients(&mut self) {
+        self.injector.named.interrupt();
+        if !self.may_lose_writes() {
+            self.injector.named.expect_before(Instant::now());
+        }
+        for id in self.injector.members.clone() {
+            let node = self.injector.cluster.running(id);
+            let voted = node.map(voted_groups).unwrap_or_default();
+            if self.is_spared(id) && voted.contains(&meta_name()) {
+                let counts = |group: &GroupName| voted.contains(group);
+                self.injector.expect_tenants_of(id, counts).await;
+            }
         }
     }
 

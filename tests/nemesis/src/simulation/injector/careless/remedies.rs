@@ -16,7 +16,7 @@ use quicraft_transport::internal::frame::PROTOCOL_VERSION;
 use tokio::time::Instant;
 
 use super::{GRACE, Incident, Violated};
-use crate::cluster::{Contents, Node, REPLICAS};
+use crate::cluster::{Contents, Node, REPLICAS, TENANTS, only_shard};
 use crate::simulation::injector::Injector;
 use crate::simulation::injector::members::CHANGE_TIMEOUT;
 use crate::simulation::injector::repair::is_linked;
@@ -87,6 +87,9 @@ impl Incident<'_> {
             self.injector.finish_protocol_switch();
             if began.elapsed() > GRACE {
                 self.finish_remaining_restores(&mut progress).await?;
+            }
+            if self.may_lose_writes() && began.elapsed() > 2 * GRACE {
+                self.delete_lost_tenants();
             }
             let mut remedies = self.membership_remedies(&mut progress);
             // The replicas must be copied and moved while the damage is still there.
@@ -179,6 +182,22 @@ impl Incident<'_> {
             _ => return Err(self.violate(format_args!("the nodes {diverged:?} have diverged"))),
         }
         Ok(())
+    }
+
+    /// Deletes the named shards of which no node has any data. Only the lost and the restored nodes may
+    /// have had a shard that was new.
+    fn delete_lost_tenants(&self) {
+        let Some(helper) = self.helper() else {
+            return;
+        };
+        let state = helper.cluster_state();
+        for (name, group) in state.named_shards(TENANTS) {
+            let members = self.injector.running_members();
+            let mut replicas = members.filter_map(|node| node.manager.operations(&group).ok());
+            if replicas.all(|replica| replica.status().voters.is_empty()) {
+                self.injector.named.give_up(helper, name);
+            }
+        }
     }
 
     /// Returns the damaged replica, unless it has been rebuilt or deleted.
@@ -383,8 +402,12 @@ impl Injector {
     }
 
     fn has_initial_factor(&self, node: &Node) -> bool {
-        let factor = node.cluster_state().replication_factor(&self.groups[0]);
-        factor.is_none_or(|factor| factor == REPLICAS)
+        let state = node.cluster_state();
+        let groups = [&self.groups[0], &only_shard(TENANTS)];
+        let mut factors = groups
+            .into_iter()
+            .flat_map(|group| state.replication_factor(group));
+        factors.all(|factor| factor == REPLICAS)
     }
 
     /// Describes why the cluster is not healthy and at rest, if it is not. This also ends all drains.
