@@ -291,6 +291,25 @@ async fn shard_is_created_from_a_state_that_is_larger_than_a_command() {
 }
 
 #[tokio::test]
+async fn local_read_waits_for_the_state_from_which_its_shard_was_created() {
+    let mut cluster = cluster(3).await;
+    cluster.stop(3).await.unwrap();
+    // Node 3 opens its replica long before it has received this much.
+    let state = Tenant {
+        lines: vec!["x".repeat(4 << 20)],
+        upgrades: 0,
+    };
+    let set = tenants(cluster.node(1));
+    set.create_from("acme", state, 0).await.unwrap();
+
+    cluster.restart(3).await.unwrap();
+    let shard = find(cluster.node(3), "acme").await;
+    let read = shard.read_local(0, |state| state.lines.len());
+    assert_eq!(read.await.unwrap().0, 1);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn streaming_shard_is_created_from_a_state_and_deleted_with_its_files() {
     let configure = |node: NodeBuilder| node.named_shards::<FileState>("files");
     let cluster = TestCluster::start(3, configure).await.unwrap();

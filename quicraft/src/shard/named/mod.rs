@@ -17,6 +17,7 @@ use quicraft_transport::internal::limits::WAIT_MAX;
 use tokio::time::Instant;
 
 pub use self::events::{ShardEvent, ShardEvents};
+pub(super) use self::seed::SEED_INDEX;
 pub(crate) use self::slots::release_deleted;
 use super::Shard;
 use super::client::{Client, Owner, Scope};

@@ -21,6 +21,9 @@ use crate::shard::entry::Types;
 use crate::shard::tables::Tables;
 use crate::{Error, StreamingStateMachine};
 
+/// The log index of a seed. A shard without one reaches that index with its first election.
+pub(in crate::shard) const SEED_INDEX: u64 = 1;
+
 /// Writes the application's part of a snapshot. It blocks.
 type Save = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
@@ -76,9 +79,8 @@ fn first_position(me: u64, voters: &[NodeRecord]) -> Result<SnapshotMetaOf<Types
     let ids: BTreeSet<_> = nodes.keys().copied().collect();
     let membership = Membership::new(vec![ids], nodes)?;
     let term = 1;
-    let index = 1;
     let leader = LeaderIdOf::<Types>::new(term, me);
-    let last_log_id = Some(LogIdOf::<Types>::new(leader.to_committed(), index));
+    let last_log_id = Some(LogIdOf::<Types>::new(leader.to_committed(), SEED_INDEX));
     Ok(SnapshotMetaOf::<Types> {
         last_membership: StoredMembershipOf::<Types>::new(last_log_id, membership),
         last_log_id,
