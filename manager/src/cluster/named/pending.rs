@@ -20,6 +20,9 @@ use crate::data::meta::MetaCommand;
 use crate::data::meta::named::{NamedCommand, PendingShard};
 use crate::group::{GroupAction, GroupOperations};
 
+/// The term in which a group is bootstrapped, with or without a seed.
+const FIRST_TERM: u64 = 1;
+
 /// Does this node's work for the pending shards, until the cluster stops.
 pub(in crate::cluster) async fn follow_pending(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
     let cluster = &*cluster;
@@ -159,6 +162,9 @@ async fn bootstrap(
 
 /// Starts elections until the group has a leader. The first election fails if the other voters are
 /// still opening the group, and adaptive timing would repeat it only after the next probe.
+///
+/// A later term shows that a majority has granted a pre-vote, and so has opened the group. Another
+/// election would then only interrupt the current one, which takes long if the disks are slow.
 async fn campaign(group: &Arc<dyn GroupOperations>, until: Instant) {
     let mut backoff = Backoff::new(RETRY_MIN, ASK_TIMEOUT);
     let mut moves = group.moves();
@@ -168,6 +174,9 @@ async fn campaign(group: &Arc<dyn GroupOperations>, until: Instant) {
         let mut next = Instant::now() + backoff.next_wait(chance::random());
         while next < until {
             sleep_until(next).await;
+            if group.sample().term > Some(FIRST_TERM) {
+                return;
+            }
             next += backoff.next_wait(chance::random());
             drop(group.act(GroupAction::Elect, next).await);
         }

@@ -227,6 +227,19 @@ fn second_group_needs_only_one_election_on_slow_disks() {
     assert_eq!(after.iter().find_map(term_in), Some(old_term + 1));
 }
 
+/// The founder repeats its first election quickly, but must not interrupt one that the voters are storing.
+#[test]
+fn named_shard_is_created_on_slow_disks() {
+    let fault = LastingFault::Crash(Some(900));
+    let steps = [(2, Step::Outage(Outage { node: 1, fault }))];
+    let mut case = case(Kind::Node, Preset::Adaptive, &steps);
+    case.spec.features.has_named_shards = true;
+    case.spec.features.has_few_sessions = true;
+    let report = launcher().play(&case).unwrap();
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+    assert!(report.served_after.is_some(), "the outage was not checked");
+}
+
 /// An operator's promotion is the one way in which a read replica gains a vote.
 #[test]
 fn read_replica_that_votes_is_reported() {
