@@ -166,6 +166,7 @@ impl Recovery {
                     None => kept.push((name.clone(), id)),
                 },
                 None if id == node.meta_id => return Err(RecoveryError::NoData { node: node.me }),
+                None if self.is_left_out(&node, id) => continue,
                 None if self.is_restore && !node.discarded.contains(&name) => {
                     return Err(RecoveryError::Unusable {
                         group: name,
@@ -217,6 +218,15 @@ impl Recovery {
             imports,
             report,
         })
+    }
+
+    /// Returns whether `id` is a named shard that was created or deleted during the backup, and so is not
+    /// restored. The node knows of such a shard if an interrupted restore has stored the meta group.
+    fn is_left_out(&self, node: &StoppedNode, id: u64) -> bool {
+        let mut heads = self.files.iter().flat_map(|file| &file.heads);
+        self.is_restore
+            && node.meta.state().named.reserves(id)
+            && heads.all(|head| head.group.id != id)
     }
 
     /// Returns all copies of each group, by its name and ID. The node's own copy comes first.
