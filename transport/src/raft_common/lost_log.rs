@@ -27,6 +27,7 @@ impl TransportHandle {
     ///
     /// If the future is dropped, the change may or may not be stored. It is safe to call again.
     pub async fn forget_log(&self, group: GroupId) -> Result<(), IncarnationError> {
+        #[cfg(feature = "openraft-09-network")]
         lock(&self.local.resumed_terms).remove(&group);
         let has_log = false;
         self.record_log(group, has_log).await
