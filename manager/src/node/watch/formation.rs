@@ -164,7 +164,9 @@ impl FormationTrack {
             .filter(|&state| *state == FormationState::Done)
             .count();
         let total = report.states().count();
-        if stage == self.stage && done == self.done && total == self.total {
+        // A formed cluster gains and loses named shards all the time, which is not progress.
+        let same_counts = done == self.done && total == self.total;
+        if stage == self.stage && (same_counts || stage == FormationStage::Formed) {
             return None;
         }
 
@@ -209,6 +211,8 @@ mod tests {
         assert_eq!(turn(&report), Some((FormationStage::Forming, 1, 2)));
         report.nodes.insert(2, FormationState::Done);
         assert_eq!(turn(&report), Some((FormationStage::Formed, 2, 2)));
+        assert_eq!(turn(&report), None);
+        report.nodes.insert(3, FormationState::Done);
         assert_eq!(turn(&report), None);
         report.nodes.insert(3, pending());
         assert_eq!(turn(&report), Some((FormationStage::Forming, 2, 3)));
