@@ -127,6 +127,15 @@ pub(crate) const FOLLOWER_TIMER_MAX: Duration = Duration::from_secs(1);
 /// groups fails, this leaves most of the CPU time to the groups that are in use.
 pub(crate) const IDLE_ELECTION_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The number of idle groups that a change in a peer wakes immediately.
+pub(super) const WOKEN_TOGETHER_MAX: usize = 256;
+
+/// The number of further idle groups that are woken per [`WAKE_INTERVAL`].
+pub(super) const WAKE_BATCH: usize = 32;
+
+/// The pause between two batches of idle groups. Waking 10,000 groups takes about 3 s.
+pub(super) const WAKE_INTERVAL: Duration = Duration::from_millis(10);
+
 /// How long after its last request or message a group counts as in use.
 pub(crate) const URGENT_FOR: Duration = Duration::from_secs(10);
 

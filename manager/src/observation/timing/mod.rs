@@ -31,6 +31,7 @@ mod line;
 mod probe;
 mod roles;
 mod signals;
+mod wakeups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

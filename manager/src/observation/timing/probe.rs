@@ -22,6 +22,7 @@ use super::lateness::{Lateness, Load, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::line::{Exchange, Line, LineReport, LinkQueues, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
+use super::wakeups::Wakeups;
 use super::{PeerView, Role, Signals};
 use crate::data::config::PROBES;
 use crate::requests::forward::encoded;
@@ -40,6 +41,7 @@ pub(crate) struct Probes {
     roles: Mutex<OwnRoles>,
     line: Mutex<OwnLine>,
     groups: Mutex<BTreeMap<u64, Arc<Signals>>>,
+    wakeups: Arc<Wakeups>,
     peers: Mutex<BTreeMap<u64, Weak<PeerProbe>>>,
     /// The earliest time at which another idle group may start an election.
     next_election: Mutex<Instant>,
@@ -83,6 +85,7 @@ impl Probes {
             roles: Mutex::new(OwnRoles::new(chance::random())),
             line: Mutex::default(),
             groups: Mutex::default(),
+            wakeups: Arc::default(),
             peers: Mutex::default(),
             next_election: Mutex::new(Instant::now()),
             last_election: Mutex::default(),
@@ -389,17 +392,18 @@ impl Probes {
         }
 
         let groups = lock(&self.groups);
-        match affected {
-            Affected::All => {
-                for signals in groups.values() {
-                    signals.record_peer_change();
-                }
-            }
+        let has_deferred = match affected {
+            Affected::All => self.wakeups.notify(groups.values()),
             Affected::Only(changed) => {
-                for signals in changed.iter().filter_map(|group| groups.get(group)) {
-                    signals.record_peer_change();
-                }
+                let changed = changed.iter().filter_map(|group| groups.get(group));
+                self.wakeups.notify(changed)
             }
+        };
+        drop(groups);
+        if has_deferred {
+            let wakeups = Arc::clone(&self.wakeups);
+            let waking = async move { wakeups.run().await };
+            self.transport.task_owner().spawn(waking);
         }
         Some(())
     }

@@ -21,6 +21,8 @@ pub(crate) struct Signals {
     heard: AtomicU64,
     /// The number of times that a peer's liveness or role has changed.
     peer_changes: AtomicU64,
+    /// Whether the task has yet to be woken for a change in a peer.
+    is_deferred: AtomicBool,
     /// Whether the next request has to wake the task.
     wakes_on_request: AtomicBool,
     /// Whether any task may be waiting for `disturbance`.
@@ -36,6 +38,7 @@ impl Signals {
             requested: AtomicU64::new(0),
             heard: AtomicU64::new(0),
             peer_changes: AtomicU64::new(0),
+            is_deferred: AtomicBool::new(false),
             wakes_on_request: AtomicBool::new(false),
             is_observed: AtomicBool::new(false),
             disturbance: Arc::default(),
@@ -49,6 +52,7 @@ impl Signals {
         if take_flag(&self.wakes_on_request) {
             self.wake();
         }
+        self.wake_if_deferred();
     }
 
     /// Records a message from a leader.
@@ -75,6 +79,19 @@ impl Signals {
     pub(super) fn record_peer_change(&self) {
         self.peer_changes.fetch_add(1, Relaxed);
         self.wake();
+    }
+
+    /// Records a change in a peer, but leaves the task asleep until the next request or call to
+    /// [`Self::wake_if_deferred`]. Returns `false` if an earlier change is still deferred.
+    pub(super) fn defer_peer_change(&self) -> bool {
+        self.peer_changes.fetch_add(1, Relaxed);
+        !self.is_deferred.swap(true, SeqCst)
+    }
+
+    pub(super) fn wake_if_deferred(&self) {
+        if take_flag(&self.is_deferred) {
+            self.wake();
+        }
     }
 
     /// Returns the time of the last message from a leader, or else the time at which the group was
