@@ -8,6 +8,7 @@
 //! show that a log is incomplete, so such a node keeps the data of the groups that it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard};
 
 use quicraft_transport::internal::{StoppedIncarnation, lock};
@@ -20,6 +21,10 @@ use crate::cluster::Cluster;
 use crate::data::meta::MetaState;
 use crate::data::meta::named::{NAMED_SHARDS_MAX, named_id, named_number};
 use crate::group::{CONTRADICTED_FILE, Left};
+
+/// The number of deleted named shards that a node without its record looks for at a time. A cluster may
+/// have deleted millions.
+const SWEPT_MAX: usize = 64;
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
 ///
@@ -38,6 +43,8 @@ pub(in crate::cluster) struct Inventory {
     /// The IDs of the deleted groups that `release` or `forgotten` has already handled. This is
     /// `None` unless the record on disk was lost.
     swept: Option<Mutex<BTreeSet<u64>>>,
+    /// The number of the last deleted named shard that `forgotten` has handled.
+    swept_number: Mutex<u32>,
     /// The groups that this incarnation has left without deleting their data, by ID.
     retained: Mutex<BTreeMap<u64, GroupName>>,
 }
@@ -83,28 +90,25 @@ impl Record {
         }
     }
 
-    /// Serializes the record: one line for the epoch, then one for each group. The named shards of a set
-    /// share a line of ranges, because the file is written whenever one is created or deleted.
+    /// Serializes the record: one line for the epoch, then one for each group. Consecutive named shards
+    /// share a line, because the file is written whenever one is created or deleted.
     fn text(&self) -> String {
         let mut lines = vec![self.epoch.to_string()];
-        let mut named = BTreeMap::<&str, Vec<(u32, u32)>>::new();
+        let mut ranges = Vec::<(&str, RangeInclusive<u32>)>::new();
         for (&group, name) in &self.stored {
             let Some(number) = name.shard().filter(|&number| named_id(number) == group) else {
                 lines.push(format!("stored {group} {name}"));
                 continue;
             };
-            let ranges = named.entry(name.family()).or_default();
             match ranges.last_mut() {
-                Some((_, last)) if *last + 1 == number => *last = number,
-                _ => ranges.push((number, number)),
+                Some((set, range)) if range.end() + 1 == number && *set == name.family() => {
+                    *range = *range.start()..=number;
+                }
+                _ => ranges.push((name.family(), number..=number)),
             }
         }
-        for (set, ranges) in named {
-            let ranges: Vec<_> = ranges
-                .iter()
-                .map(|(first, last)| format!("{first}-{last}"))
-                .collect();
-            lines.push(format!("named {set} {}", ranges.join(" ")));
+        for (set, range) in ranges {
+            lines.push(format!("named {set} {} {}", range.start(), range.end()));
         }
         for (group, floor) in &self.left {
             lines.push(format!("left {group} {floor}"));
@@ -141,21 +145,19 @@ impl Record {
         Some(record)
     }
 
-    /// Adds the named shards in a `line` that has a set and ranges of numbers.
+    /// Adds the named shards in a `line` that has a set, and the first and the last number.
     fn parse_named(&mut self, line: &str) -> Option<()> {
-        let mut words = line.split(' ');
-        let set = GroupName::single(words.next()?).ok()?;
-        for range in words {
-            let (first, last) = range.split_once('-')?;
-            let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
-            // Shards that are still being deleted come on top of the limit.
-            if numbers.size_hint().0 > 2 * NAMED_SHARDS_MAX {
-                return None;
-            }
-            for number in numbers {
-                let name = GroupName::of_shard(set.family(), number);
-                self.stored.insert(named_id(number), name);
-            }
+        let (set, range) = line.split_once(' ')?;
+        let set = GroupName::single(set).ok()?;
+        let (first, last) = range.split_once(' ')?;
+        let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
+        // Shards that are still being deleted come on top of the limit.
+        if numbers.size_hint().0 > 2 * NAMED_SHARDS_MAX {
+            return None;
+        }
+        for number in numbers {
+            let name = GroupName::of_shard(set.family(), number);
+            self.stored.insert(named_id(number), name);
         }
         Some(())
     }
@@ -192,6 +194,7 @@ impl Inventory {
             written: tokio::sync::Mutex::new(text),
             complete,
             swept: was_lost.then(Mutex::default),
+            swept_number: Mutex::default(),
             retained: Mutex::default(),
         })
     }
@@ -236,18 +239,24 @@ impl Inventory {
     }
 
     /// Returns the deleted groups of `state` that this node may store without knowing it, because it
-    /// has lost its record. Each group is returned only once.
+    /// has lost its record. Each group is returned only once, and named shards a few at a time.
     pub(in crate::cluster) fn forgotten(&self, state: &MetaState) -> Vec<u64> {
         let Some(swept) = &self.swept else {
             return Vec::new();
         };
         let mut swept = lock(swept);
         let mut forgotten = Vec::new();
-        for id in state.deleted() {
+        for &id in &state.retired {
             let is_new = swept.insert(id);
             if is_new && !self.stores(id) {
                 forgotten.push(id);
             }
+        }
+
+        let mut swept_number = lock(&self.swept_number);
+        for number in state.named.deleted_after(*swept_number).take(SWEPT_MAX) {
+            *swept_number = number;
+            forgotten.push(named_id(number));
         }
         forgotten
     }
@@ -398,7 +407,7 @@ mod tests {
             left: BTreeMap::from([(7, String::new()), (9, "0a1b".to_owned())]),
             deletions: 6,
         };
-        assert!(full.text().contains("\nnamed a 1-3 5-5\n"));
+        assert!(full.text().contains("\nnamed a 1 3\nnamed b 4 4\n"));
         let epoch = 3;
         let empty = Record {
             epoch,
@@ -415,7 +424,7 @@ mod tests {
             "3\nstored 7 X\n",
             "3\ngone 7 0a\n",
             "3\nnamed a 7\n",
-            "3\nnamed a 1-4000000000\n",
+            "3\nnamed a 1 4000000000\n",
         ] {
             assert_eq!(Record::parse(damaged), None, "{damaged:?}");
         }
