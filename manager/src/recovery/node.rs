@@ -393,7 +393,8 @@ impl StoppedNode {
             }
         }
         for (id, name) in stored {
-            if !state.is_deleted(id) && !state.is_unpublished(id) {
+            // Keep a pending shard, because a more recent log of the meta group may publish it.
+            if !state.is_deleted(id) {
                 heads.push(self.head(&name, id).await?);
             }
         }

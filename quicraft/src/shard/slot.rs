@@ -1,6 +1,6 @@
 //! This node's view of one shard: the local replica if there is one, and the client session.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quicraft_manager::{Group, GroupName, RaftManager};
@@ -69,6 +69,8 @@ pub(crate) struct Slot {
     pub(crate) name: GroupName,
     /// The highest log index of a command that this node has acknowledged.
     pub(crate) acknowledged: AtomicU64,
+    /// Whether this node has begun to open a replica, and has not deleted its data since.
+    pub(super) is_stored: AtomicBool,
     pub(super) first_checks: Semaphore,
     pub(super) subscriber: Arc<Subscriber>,
     local: watch::Sender<Local>,
@@ -80,6 +82,7 @@ impl Slot {
         Self {
             name,
             acknowledged: AtomicU64::new(0),
+            is_stored: AtomicBool::new(false),
             first_checks: Semaphore::new(FIRST_CHECKS_MAX),
             subscriber: Arc::default(),
             local: watch::Sender::new(Local::Absent),

@@ -122,14 +122,14 @@ enum Setback {
     OldProtocol,
     #[error("it would have no majority without the nodes {0:?}; start or remove those nodes")]
     NoMajority(Vec<u64>),
-    #[error("the cluster's members have changed in the meantime; try again")]
+    #[error("a change to the cluster has interrupted it; try again")]
     Outdated,
     #[error("node {0} has not bootstrapped it in time; check `quicraft status`, and try again")]
     NotFounded(u64),
 }
 
-/// Creates the shard `name` in `set`, unless it exists. A shard with a `seed` may take longer than
-/// until `deadline`, for as long as a majority of its voters is receiving the state.
+/// Creates the shard `name` in `set`, unless it exists. The time in which a `seed` is being stored or
+/// copied does not count towards `deadline`.
 pub(crate) fn create(
     cluster: &Arc<Cluster>,
     set: GroupName,
@@ -140,12 +140,13 @@ pub(crate) fn create(
     if let Err(refusal) = check_name(name) {
         return Box::pin(std::future::ready(Err(refusal.into())));
     }
-    let creator = Creator {
+    let mut creator = Creator {
         cluster: Arc::clone(cluster),
         set,
         name: name.to_owned(),
         seed,
         deadline,
+        timeout: deadline.saturating_duration_since(Instant::now()),
     };
     // Use a task, so that a caller that stops polling does not keep its permit.
     let (mut sender, receiver) = oneshot::channel();
@@ -165,11 +166,13 @@ struct Creator {
     name: String,
     seed: Option<Seed>,
     deadline: Instant,
+    /// The time that is allowed again whenever the copy of the seed has made progress.
+    timeout: Duration,
 }
 
 impl Creator {
-    async fn run(&self) -> Result<Creation, ClusterError> {
-        let cluster = &self.cluster;
+    async fn run(&mut self) -> Result<Creation, ClusterError> {
+        let cluster = &Arc::clone(&self.cluster);
         drop(cluster.current_state(self.deadline).await?);
         if let Some(existing) = self.outcome(None) {
             return Ok(existing);
@@ -216,8 +219,11 @@ impl Creator {
     }
 
     /// Creates a pending shard, waits until it is bootstrapped, and publishes it.
-    async fn attempt(&self, patience: Duration) -> Result<Result<Creation, Setback>, ClusterError> {
-        let cluster = &self.cluster;
+    async fn attempt(
+        &mut self,
+        patience: Duration,
+    ) -> Result<Result<Creation, Setback>, ClusterError> {
+        let cluster = &Arc::clone(&self.cluster);
         if let Some(existing) = self.outcome(None) {
             return Ok(Ok(existing));
         }
@@ -233,11 +239,7 @@ impl Creator {
             return Ok(Err(Setback::Outdated));
         };
 
-        let until = match self.seed {
-            Some(_) => Instant::now() + WAIT_MAX,
-            None => self.deadline.min(Instant::now() + patience),
-        };
-        if let Err(setback) = self.await_bootstrap(number, until).await? {
+        if let Err(setback) = self.await_bootstrap(number, patience).await? {
             return Ok(Err(setback));
         }
 
@@ -268,11 +270,17 @@ impl Creator {
 
     /// Waits until the pending shard `number` can commit, or has no prospect of that.
     async fn await_bootstrap(
-        &self,
+        &mut self,
         number: u32,
-        until: Instant,
+        patience: Duration,
     ) -> Result<Result<(), Setback>, ClusterError> {
-        let cluster = &self.cluster;
+        let cluster = &Arc::clone(&self.cluster);
+        // Only this node can bootstrap from a seed, so another attempt would fare no better.
+        let mut until = match self.seed {
+            Some(_) => self.deadline,
+            None => self.deadline.min(Instant::now() + patience),
+        };
+        let mut copied = None;
         let has_ended = |state: &MetaState| {
             let shard = state.named.pending().get(&number);
             shard.is_none_or(|shard| shard.record.founded)
@@ -298,6 +306,15 @@ impl Creator {
                 }
             }
             let table = cluster.peers().table();
+            if self.seed.is_some() {
+                let is_storing = cluster.local.operations(&shard.group).is_err();
+                let furthest = table.furthest_copy(record.id, |_, _| true);
+                if is_storing || furthest != copied {
+                    self.deadline = Instant::now() + self.timeout;
+                    until = self.deadline;
+                }
+                copied = furthest;
+            }
             let verdict = table.verdict(record.id, record.voters.iter().copied());
             if !verdict.can_commit() || !table.is_up(record.founder) || Instant::now() >= until {
                 return Ok(Err(Setback::NotFounded(record.founder)));

@@ -61,10 +61,13 @@ async fn stop_majority(
         id: record.id,
     };
     // A recorded learner may still vote while a change is in progress.
+    let state = cluster.meta.state();
     let members = record.voters.union(&record.learners);
     let mut closing: FuturesUnordered<_> = members
+        .filter(|&&node| !state.is_read_replica(node))
         .map(|&node| async move { (node, stop(cluster, replicas, node, close, deadline).await) })
         .collect();
+    drop(state);
 
     let mut running = closing.len();
     let mut late = None;

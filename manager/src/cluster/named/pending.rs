@@ -43,12 +43,13 @@ pub(in crate::cluster) async fn follow_pending(cluster: Arc<Cluster>, replicas: 
     let mut busy = BTreeSet::new();
     while cluster.progress.is_running() {
         let pending = changes.borrow_and_update().named.pending().clone();
-        openings.mark_unchanged();
+        let opening = openings.borrow_and_update().clone();
 
         let mut closed = Vec::new();
         for (&number, shard) in &pending {
             let step = match next_step(cluster, number, shard) {
                 Step::Wait => continue,
+                Step::Open if opening.contains(&shard.group) => continue,
                 Step::Open => {
                     closed.push((shard.record.id, shard.group.clone()));
                     continue;

@@ -132,8 +132,9 @@ impl Directory {
 
     /// Returns whether `group` is a named shard that is pending or has been deleted.
     pub(crate) fn is_unpublished(&self, group: &GroupName) -> bool {
-        self.state()
-            .is_some_and(|state| state.is_unpublished_name(group))
+        self.cluster().is_some_and(|cluster| {
+            cluster.meta.state().is_unpublished_name(group) && cluster.is_named(group)
+        })
     }
 
     /// Runs `operation` on each of `groups`, like [`each_group`]. Leaves out the named shards that are
@@ -168,7 +169,7 @@ impl Directory {
 
     /// Completes once `group` [is unpublished](Self::is_unpublished).
     async fn unpublished(&self, group: &GroupName) {
-        if let Some(cluster) = self.cluster() {
+        if let Some(cluster) = self.cluster().filter(|cluster| cluster.is_named(group)) {
             let mut changes = cluster.meta.changes();
             let unpublished = changes.wait_for(|state| state.is_unpublished_name(group));
             if unpublished.await.is_ok() {

@@ -128,6 +128,12 @@ impl Progress {
         self.declared.families()
     }
 
+    /// Returns whether the application declares the family of `group` as a set of named shards.
+    pub(crate) fn is_named(&self, group: &GroupName) -> bool {
+        self.families()
+            .is_some_and(|families| families.get(group.family()) == Some(&NAMED_COUNT))
+    }
+
     /// Checks that the application can serve the cluster's groups.
     pub(crate) fn check_groups(&self) -> Result<(), FactoryError> {
         self.declared.check(&self.meta.state())

@@ -4,14 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use quicraft_manager::{GroupName, MetaState};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::Set;
 use crate::{Error, Shard};
+
+/// The pause after a comparison, for each shard in the cluster. It keeps the comparisons to a small share
+/// of the CPU time while many shards are created.
+const PAUSE_PER_SHARD: Duration = Duration::from_micros(20);
 
 /// A change to a set of [named shards](super::NamedShards).
 #[non_exhaustive]
@@ -44,7 +50,8 @@ impl<S> fmt::Debug for ShardEvent<S> {
 /// The changes to a set of named shards, from [`NamedShards::events`](super::NamedShards::events).
 ///
 /// A reader that falls behind misses only the shards that were both created and deleted meanwhile. If a
-/// name is used again, the deletion is reported before the creation.
+/// name is used again, the deletion is reported before the creation. While shards come and go, events are
+/// reported in batches, with a delay of up to 0.2 s for every 10,000 shards.
 ///
 /// ```
 /// use quicraft::{Error, NamedShards, ShardEvent};
@@ -76,6 +83,7 @@ impl<S> ShardEvents<S> {
             known: BTreeMap::new(),
             counts: (0, 0),
             unreported: VecDeque::new(),
+            paused_until: Instant::now(),
         };
         Self {
             follower,
@@ -128,6 +136,7 @@ struct Follower {
     counts: (usize, u64),
     /// The differences between the last two states.
     unreported: VecDeque<Difference>,
+    paused_until: Instant,
 }
 
 impl Follower {
@@ -137,6 +146,7 @@ impl Follower {
                 if let Some(difference) = self.unreported.pop_front() {
                     return Ok(difference);
                 }
+                sleep_until(self.paused_until).await;
                 let has_changed = |cluster: &Arc<MetaState>| counts_of(cluster) != self.counts;
                 let cluster = tokio::select! {
                     biased;
@@ -152,6 +162,8 @@ impl Follower {
 
     fn compare(&mut self, cluster: &MetaState) {
         self.counts = counts_of(cluster);
+        let shards = u32::try_from(cluster.named.count()).unwrap_or(u32::MAX);
+        self.paused_until = Instant::now() + PAUSE_PER_SHARD * shards;
         self.known.retain(|&number, name| {
             let exists = cluster.named.name(number).is_some();
             if !exists {

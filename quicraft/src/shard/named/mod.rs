@@ -81,7 +81,8 @@ impl<S> NamedShards<S> {
     /// # Errors
     ///
     /// Returns an error of the kind [`Rejected`](crate::ErrorKind::Rejected) if the name is invalid, if
-    /// the cluster has reached its limit, or if a node that is up does not declare the set. The kind is
+    /// the cluster has reached its limit, or if the set is empty and a node that is up does not declare it.
+    /// The kind is
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if too many nodes are down or low on disk space.
     /// The shard may then exist nevertheless, and the call can be repeated.
     ///
@@ -130,8 +131,8 @@ impl<S> NamedShards<S> {
 
     /// **Permanently deletes** the shard called `name`, and returns whether there was one.
     ///
-    /// Once this has returned, no node finds the shard, and the nodes that this one reaches no longer
-    /// commit its commands. Each node then releases the shard's memory and erases its data, or does so
+    /// Once this has returned, no node finds the shard. If it has returned `true`, the nodes that this one
+    /// reaches also no longer commit its commands. Each node then releases the shard's memory and erases its data, or does so
     /// when it returns. `docs/shards.md` gives the time that this takes.
     ///
     /// # Errors
@@ -175,8 +176,8 @@ impl<S: StreamingStateMachine> NamedShards<S> {
     ///
     /// # Errors
     ///
-    /// Returns an error of the kind [`ShardExists`](crate::ErrorKind::ShardExists) if the name is taken.
-    /// The call is refused on a read replica, and until both `release` and this node's release are
+    /// Returns an error of the kind [`ShardExists`](crate::ErrorKind::ShardExists) if the name is taken,
+    /// which may be due to an earlier call that has failed or was dropped. The call is refused on a read replica, and until both `release` and this node's release are
     /// [active](crate::Node::active_release). Otherwise see [`create`](Self::create).
     ///
     /// # Cancel safety

@@ -1,6 +1,7 @@
 //! Creates the slot of a named shard when it is first needed, and ends it when the shard is deleted.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quicraft_manager::GroupName;
@@ -21,14 +22,18 @@ impl Host {
         // Check only now that the slot is listed, so that a concurrent scan cannot miss it.
         if let Some(reason) = self.stopped.get() {
             slot.set(Local::Ended(reason.clone()));
-        } else if matches!(slot.local(), Local::Absent) {
+        } else {
             self.release_if_deleted(family, &slot);
         }
         slot
     }
 
-    /// Ends and forgets `slot` if it belongs to a deleted named shard. It must have no replica.
+    /// Ends and forgets `slot` if it belongs to a deleted named shard. A slot with data stays until that is deleted,
+    /// because the deletion has to close the replica's files first.
     pub(in crate::shard) fn release_if_deleted(&self, family: &Family, slot: &Slot) {
+        if slot.is_stored.load(Ordering::SeqCst) {
+            return;
+        }
         if let Err(error) = family.check_not_deleted(&self.meta.state(), &slot.name) {
             family.remove_slot(&slot.name);
             slot.set(Local::Ended(error));
@@ -52,9 +57,7 @@ pub(crate) async fn release_deleted(host: Arc<Host>) {
         for family in host.families.iter() {
             let deleted = family.deleted_slots(&host.meta.state());
             for slot in deleted {
-                if matches!(slot.local(), Local::Absent) {
-                    host.release_if_deleted(family, &slot);
-                }
+                host.release_if_deleted(family, &slot);
             }
         }
         sleep(SCAN_PAUSE).await;

@@ -1,4 +1,5 @@
-//! The part of the cluster state that describes named shards, and the commands that change it.
+//! The part of the cluster state that describes named shards, and the commands that change it
+//! (protocol rule M27).
 //!
 //! A named shard is an ordinary group such as `tenants/17`. Its number is never reused, and determines
 //! its group ID. The name that the application has chosen is stored only here, so it appears in no
@@ -207,6 +208,12 @@ impl NamedState {
             && !self.pending.contains_key(&number)
     }
 
+    /// Returns the numbers of the deleted shards that are higher than `after`.
+    pub(crate) fn deleted_after(&self, after: u32) -> impl Iterator<Item = u32> {
+        let numbers = (after..self.last_number).map(|previous| previous + 1);
+        numbers.filter(|&number| self.is_deleted(number))
+    }
+
     /// Returns whether the group ID `id` is reserved for a named shard.
     pub(crate) fn reserves(&self, id: u64) -> bool {
         self.is_used() && named_number(id).is_some()
@@ -277,24 +284,16 @@ impl MetaState {
             || named_number(id).is_some_and(|number| self.named.is_deleted(number))
     }
 
-    /// Returns the IDs of all deleted groups.
-    pub(crate) fn deleted(&self) -> impl Iterator<Item = u64> {
-        let numbers = (1..=self.named.last_number).filter(|&number| self.named.is_deleted(number));
-        self.retired.iter().copied().chain(numbers.map(named_id))
-    }
-
     /// Returns whether the group ID `id` is that of a named shard that is not published. Nodes may
     /// run such a group for a moment, but it has no clients.
     pub(crate) fn is_unpublished(&self, id: u64) -> bool {
         self.named.reserves(id) && !self.named.is_published(id)
     }
 
-    /// Works like [`is_unpublished`](Self::is_unpublished) for a group whose ID is not known.
+    /// Works like [`is_unpublished`](Self::is_unpublished) for a group in a set of named shards.
     pub(crate) fn is_unpublished_name(&self, group: &GroupName) -> bool {
         let is_issued = |number| (1..=self.named.last_number).contains(&number);
-        group.shard().is_some_and(is_issued)
-            && !self.groups.contains_key(group)
-            && !self.has_numbered(group.family())
+        group.shard().is_some_and(is_issued) && !self.groups.contains_key(group)
     }
 
     /// Deletes the named shards whose group IDs are not in `ids`.

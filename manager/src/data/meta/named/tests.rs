@@ -209,10 +209,10 @@ proptest! {
     ) {
         let mut state = cluster();
         for command in &commands {
-            let deleted: Vec<_> = state.deleted().collect();
+            let deleted: Vec<_> = state.named.deleted_after(0).map(named_id).collect();
             state.apply(command).unwrap();
             prop_assert!(deleted.iter().all(|&id| state.is_deleted(id)));
-            prop_assert_eq!(state.deleted().count() as u64, state.named.deletions());
+            prop_assert_eq!(state.named.deleted_after(0).count() as u64, state.named.deletions());
 
             let groups = state.groups.keys().filter(|group| group.family() == SET);
             prop_assert_eq!(groups.clone().count(), state.named_shards(SET).count());
