@@ -19,6 +19,9 @@ const WINDOW: Duration = Duration::from_secs(2);
 pub struct GroupLoad {
     /// The group's name.
     pub name: GroupName,
+    /// The name of a named shard, if the caller may see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard_name: Option<String>,
     /// The leader's node ID, if the group has one.
     pub leader: Option<u64>,
     /// The bytes that the group's largest replica takes on disk, if the application reports them.
@@ -55,6 +58,7 @@ pub async fn measure_load(
             entries_per_second: indexes.map(|(&from, to)| rate(to.saturating_sub(from), window)),
             leader: group.leader,
             name: group.name,
+            shard_name: None,
         });
     }
     Ok(loads)

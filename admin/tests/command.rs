@@ -65,6 +65,19 @@ fn members_are_shown_as_read_replicas() {
 }
 
 #[test]
+fn names_of_shards_cannot_control_the_terminal() {
+    const SHARDS: &str = r#"[
+        {"name": "zoë\u202e", "group": "tenants/1"}, {"name": "jobs", "group": "queues/2"}
+    ]"#;
+    let listed = output_for("shards list tenants", SHARDS);
+    assert_eq!(listed, "GROUP      NAME\ntenants/1  zoë\u{fffd}\n");
+
+    const LOAD: &str = r#"[{"name": "tenants/1", "shard_name": "zoë\u202e", "leader": 1}]"#;
+    let load = output_for("groups --load", LOAD);
+    assert!(load.contains(r#"tenants/1 "zoë\u{202e}""#), "{load}");
+}
+
+#[test]
 fn load_is_sorted_with_unknown_values_last() {
     const LOAD: &str = r#"[
         {"name": "meta", "leader": null, "bytes": null, "entries_per_second": null},

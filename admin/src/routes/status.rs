@@ -64,10 +64,19 @@ pub(super) async fn overview(
 
 pub(super) async fn load(
     State(context): State<Context>,
+    Extension(access): Extension<Access>,
     headers: HeaderMap,
 ) -> Result<Json<Vec<GroupLoad>>, Refusal> {
     let deadline = deadline_of(&headers, 2 * STATUS_TIMEOUT)?;
-    Ok(Json(measure_load(&context.manager, deadline).await?))
+    let mut groups = measure_load(&context.manager, deadline).await?;
+    // The names of shards are the application's data.
+    if access == Access::Full {
+        let state = context.manager.cluster_state()?;
+        for group in &mut groups {
+            group.shard_name = state.shard_name(&group.name).map(str::to_owned);
+        }
+    }
+    Ok(Json(groups))
 }
 
 pub(super) async fn events(

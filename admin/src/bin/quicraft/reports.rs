@@ -93,7 +93,10 @@ pub(crate) async fn load(session: &Session, sort: Option<LoadColumn>) -> Result<
     }
     let rows = groups.iter().map(|group| {
         [
-            group.name.to_string(),
+            match &group.shard_name {
+                Some(name) => format!("{} {name:?}", group.name),
+                None => group.name.to_string(),
+            },
             list(group.leader),
             list(group.bytes.map(bytes)),
             list(group.entries_per_second.map(|rate| format!("{rate:.1}"))),
