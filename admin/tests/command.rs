@@ -70,7 +70,7 @@ fn names_of_shards_cannot_control_the_terminal() {
         {"name": "zoë\u202e", "group": "tenants/1"}, {"name": "jobs", "group": "queues/2"}
     ]"#;
     let listed = output_for("shards list tenants", SHARDS);
-    assert_eq!(listed, "GROUP      NAME\ntenants/1  zoë\u{fffd}\n");
+    assert_eq!(listed, "GROUP      NAME\ntenants/1  \"zoë\\u{202e}\"\n");
 
     const LOAD: &str = r#"[{"name": "tenants/1", "shard_name": "zoë\u202e", "leader": 1}]"#;
     let load = output_for("groups --load", LOAD);

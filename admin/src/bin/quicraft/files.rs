@@ -37,6 +37,10 @@ pub(crate) async fn backup(
             );
         }
     }
+    let deleted = summary.header.groups.saturating_sub(summary.groups.len());
+    if deleted > 0 {
+        eprintln!("Groups that were deleted during the backup, and are not in it: {deleted}");
+    }
     if session.options.json && !is_standard_stream(path) {
         return session.print(&to_json(&summary), "");
     }

@@ -16,7 +16,7 @@ pub(crate) async fn list(session: &Session, set: Option<&str>) -> Result<(), Fai
     shards.retain(|shard| set.is_none_or(|set| shard.group.family() == set));
     let rows = shards
         .iter()
-        .map(|shard| [shard.group.to_string(), shard.name.clone()]);
+        .map(|shard| [shard.group.to_string(), format!("{:?}", shard.name)]);
     session.print(&shards, &table(["GROUP", "NAME"], rows))
 }
 
@@ -35,5 +35,6 @@ pub(crate) async fn delete(session: &Session, set: &str, name: &str) -> Result<(
     let deleted = session
         .change(Method::POST, "/admin/named-shards/delete", body)
         .await?;
-    session.print(&deleted, &format!("The shard {name:?} has been deleted."))
+    let text = format!("The shard {name:?} ({group}) has been deleted.");
+    session.print(&deleted, &text)
 }
