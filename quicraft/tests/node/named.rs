@@ -161,6 +161,28 @@ async fn interrupted_creation_leaves_nothing_and_blocks_no_name() {
 }
 
 #[tokio::test]
+async fn deletion_that_is_cut_off_halfway_has_an_unknown_outcome() {
+    let mut cluster = cluster(3).await;
+    let set = tenants(cluster.node(2));
+    let group = set.create("acme").await.unwrap().name().clone();
+
+    let set = set.with_timeout(Duration::from_secs(2));
+    let mut deleting = set.delete("acme").boxed();
+    let manager = cluster.node(2).manager();
+    while manager.cluster_state().unwrap().groups.contains_key(&group) {
+        assert!((&mut deleting).now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    cluster.partition([2]);
+    // The call succeeds if this node leads `meta`, and can still confirm the deletion.
+    if let Err(error) = deleting.await {
+        assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error}");
+    }
+    cluster.heal();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn node_that_was_down_learns_of_creations_and_deletions() {
     let mut cluster = cluster(3).await;
     let set = tenants(cluster.node(1));
@@ -287,6 +309,20 @@ async fn shard_is_created_from_a_state_that_is_larger_than_a_command() {
     let set = tenants(cluster.node(1));
     let older = set.create_from("older", state(), 2).await.unwrap();
     assert_eq!(older.read(|state| state.upgrades).await.unwrap(), 8);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn all_nodes_create_shards_from_states_concurrently() {
+    let cluster = cluster(3).await;
+    let cluster_ref = &cluster;
+    let restore = |number: u64| async move {
+        let set = tenants(cluster_ref.node(1 + number % 3));
+        let name = format!("tenant-{number}");
+        set.create_from(&name, Tenant::default(), 0).await
+    };
+    try_join_all((0..36).map(restore)).await.unwrap();
+    assert_eq!(names(cluster.node(1)).await.len(), 36);
     cluster.shutdown().await.unwrap();
 }
 

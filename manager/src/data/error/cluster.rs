@@ -116,7 +116,7 @@ pub enum ClusterError {
     Refused(#[from] MetaRefusal),
     /// The meta group did not confirm the change, which may still have been recorded. It is safe to
     /// retry.
-    #[error("the meta group has not confirmed the change")]
+    #[error("the meta group has not confirmed the request")]
     Meta(#[source] RequestError),
     /// Some groups did not complete the change in time. Repeat the call to resume it.
     #[error(fmt = unfinished_groups)]

@@ -24,7 +24,7 @@ use super::client::{Client, Owner, Scope};
 use super::family::Family;
 use super::limits::TIMEOUT;
 use crate::error::Problem;
-use crate::{Error, StreamingStateMachine};
+use crate::{Error, ErrorKind, StreamingStateMachine};
 
 /// A set of shards that are created and deleted by name, such as one for each tenant. It comes from
 /// [`Node::named_shards`](crate::Node::named_shards), and may be cloned cheaply.
@@ -82,9 +82,9 @@ impl<S> NamedShards<S> {
     ///
     /// Returns an error of the kind [`Rejected`](crate::ErrorKind::Rejected) if the name is invalid, if
     /// the cluster has reached its limit, or if the set is empty and a node that is up does not declare it.
-    /// The kind is
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if too many nodes are down or low on disk space.
-    /// The shard may then exist nevertheless, and the call can be repeated.
+    /// The kind is [`Unavailable`](crate::ErrorKind::Unavailable) if too many nodes are down or low on disk
+    /// space. After [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown) or
+    /// [`Stopped`](crate::ErrorKind::Stopped), the shard may exist. The call can always be repeated.
     ///
     /// # Cancel safety
     ///
@@ -129,16 +129,18 @@ impl<S> NamedShards<S> {
             .collect())
     }
 
-    /// **Permanently deletes** the shard called `name`, and returns whether there was one.
+    /// **Permanently deletes** the shard called `name`, and returns whether there was one when the call
+    /// began. Concurrent calls may therefore all return `true`.
     ///
     /// Once this has returned, no node finds the shard. If it has returned `true`, the nodes that this one
-    /// reaches also no longer commit its commands. Each node then releases the shard's memory and erases its data, or does so
-    /// when it returns. `docs/shards.md` gives the time that this takes.
+    /// reaches also no longer commit its commands. Each node then releases the shard's memory and erases
+    /// its data, or does so when it returns. `docs/shards.md` gives the time that this takes.
     ///
     /// # Errors
     ///
     /// Returns an error of the kind [`Unavailable`](crate::ErrorKind::Unavailable) if this node does not
-    /// reach a majority in time. The shard may have been deleted nevertheless, and the call can be
+    /// reach a majority in time. After [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown) or
+    /// [`Stopped`](crate::ErrorKind::Stopped), the shard may have been deleted. The call can always be
     /// repeated.
     ///
     /// # Cancel safety
@@ -177,8 +179,9 @@ impl<S: StreamingStateMachine> NamedShards<S> {
     /// # Errors
     ///
     /// Returns an error of the kind [`ShardExists`](crate::ErrorKind::ShardExists) if the name is taken,
-    /// which may be due to an earlier call that has failed or was dropped. The call is refused on a read replica, and until both `release` and this node's release are
-    /// [active](crate::Node::active_release). Otherwise see [`create`](Self::create).
+    /// which may be due to an earlier call whose outcome is unknown. The call is refused on a read replica,
+    /// and until both `release` and this node's release are [active](crate::Node::active_release). Otherwise
+    /// see [`create`](Self::create).
     ///
     /// # Cancel safety
     ///
@@ -269,7 +272,7 @@ impl Set {
             }
             drop(cluster);
             let created = manager.create_named(self.name(), name, seed, self.deadline());
-            created.await.map_err(|error| self.explain(error))
+            created.await.map_err(|error| self.explain_change(error))
         }
         .boxed()
     }
@@ -282,10 +285,25 @@ impl Set {
                 return Ok(false);
             };
             let deleted = self.node.manager().delete_named(&group, deadline).await;
-            deleted.map_err(|error| self.explain(error))?;
+            deleted.map_err(|error| match error {
+                // The deletion is recorded, but the replicas have not stopped yet.
+                ClusterError::Factory { .. } => Error::new(ErrorKind::OutcomeUnknown, error),
+                _ => self.explain_change(error),
+            })?;
             Ok(true)
         }
         .boxed()
+    }
+
+    /// Converts the error of a creation or deletion, which the cluster may have recorded nevertheless.
+    fn explain_change(&self, error: ClusterError) -> Error {
+        match &error {
+            ClusterError::Meta(request) if request.is_unknown() => {
+                Error::new(ErrorKind::OutcomeUnknown, error)
+            }
+            ClusterError::NotApplied { .. } => Error::new(ErrorKind::OutcomeUnknown, error),
+            _ => self.explain(error),
+        }
     }
 
     /// Converts `error`, unless it is only a consequence of this node's shutdown.
