@@ -45,6 +45,7 @@ impl Output {
     }
 
     /// Adds the path of the output to an error.
+    #[cfg(feature = "client")]
     pub(super) fn error(&self, source: io::Error) -> FileError {
         FileError::Output {
             path: self.path.clone(),

@@ -111,7 +111,7 @@ pub enum Violation {
     TwoNames {
         /// The shard.
         shard: u32,
-        /// Its first name, and the other one.
+        /// The shard's first name, and the other one.
         names: [String; 2],
     },
 }

@@ -227,7 +227,8 @@ fn second_group_needs_only_one_election_on_slow_disks() {
     assert_eq!(after.iter().find_map(term_in), Some(old_term + 1));
 }
 
-/// The founder repeats its first election quickly, but must not interrupt one that the voters are storing.
+/// The bootstrap node repeats its first election quickly, but must not interrupt one that the voters are
+/// storing.
 #[test]
 fn named_shard_is_created_on_slow_disks() {
     let fault = LastingFault::Crash(Some(900));

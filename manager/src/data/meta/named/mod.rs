@@ -138,7 +138,7 @@ pub enum NamedCommand {
         /// The shard's number.
         number: u32,
     },
-    /// Gives a founded shard its name, or deletes the shard if the name is taken.
+    /// Gives a bootstrapped shard its name, or deletes the shard if the name is taken.
     Publish {
         /// The shard's number.
         number: u32,
