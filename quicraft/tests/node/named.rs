@@ -346,6 +346,22 @@ async fn local_read_waits_for_the_state_from_which_its_shard_was_created() {
 }
 
 #[tokio::test]
+async fn shard_from_a_state_survives_the_immediate_loss_of_its_creator() {
+    let mut cluster = cluster(3).await;
+    let state = Tenant {
+        lines: vec!["x".repeat(4 << 20)],
+        upgrades: 0,
+    };
+    let set = tenants(cluster.node(1));
+    set.create_from("acme", state, 0).await.unwrap();
+    cluster.partition([1]);
+
+    assert_eq!(write(&find(cluster.node(2), "acme").await, "next").await, 2);
+    cluster.heal();
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn streaming_shard_is_created_from_a_state_and_deleted_with_its_files() {
     let configure = |node: NodeBuilder| node.named_shards::<FileState>("files");
     let cluster = TestCluster::start(3, configure).await.unwrap();

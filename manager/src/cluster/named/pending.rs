@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -145,6 +146,9 @@ async fn bootstrap(
     let state = cluster.meta.state();
     let voters = registered(&state, &shard.record.voters);
     let learners = registered(&state, &shard.record.learners);
+    // The leader's first entry follows the seed at index 1, or else the first membership at index 0.
+    let is_seeded = cluster.attempts.seed(&state, shard.record.id).is_some();
+    let first_entry = if is_seeded { 2 } else { 1 };
     drop(state);
     // Alone, this node would acknowledge writes that no other disk has.
     let needs_a_voter = voters.len() == 1 && shard.record.voters.len() > 1;
@@ -158,7 +162,22 @@ async fn bootstrap(
     let Ok(hosted) = cluster.local.hosted(&shard.group) else {
         return false;
     };
-    initialized.is_ok() && hosted.client.confirm(cluster.ask_deadline()).await.is_ok()
+    initialized.is_ok()
+        && hosted.client.confirm(cluster.ask_deadline()).await.is_ok()
+        && await_commit(group, first_entry, cluster.ask_deadline()).await
+}
+
+/// Returns whether the entry at `index` is committed by `deadline`. A voter confirms its leader before it
+/// has received any data, so only a commit shows that the group survives the loss of this node.
+async fn await_commit(group: &Arc<dyn GroupOperations>, index: u64, deadline: Instant) -> bool {
+    let mut backoff = Backoff::new(Duration::from_millis(1), RETRY_MIN);
+    while group.sample().committed < Some(index) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(backoff.next_wait(chance::random())).await;
+    }
+    true
 }
 
 /// Starts elections until the group has a leader. The first election fails if the other voters are
