@@ -45,6 +45,8 @@ pub struct Oracle {
     /// Each event, as the first replica has applied it. There are several only where a
     /// history was allowed to fork.
     seeds: RefCell<BTreeMap<Era, BTreeMap<Position, BTreeSet<Event>>>>,
+    /// The events from before [`Self::start_over`], which replicas may still replay.
+    former: RefCell<BTreeSet<Event>>,
     allows_forks: Cell<bool>,
     /// The highest fencing token that each shard has ever given out.
     tokens: RefCell<BTreeMap<GroupName, u64>>,
@@ -59,6 +61,7 @@ impl Oracle {
             has_old_protocol: features.has_old_protocol,
             problems,
             seeds: RefCell::default(),
+            former: RefCell::default(),
             allows_forks: Cell::new(false),
             tokens: RefCell::default(),
         })));
@@ -75,10 +78,19 @@ impl Oracle {
         seeds.keys().any(|it| it.0 == *shard && it.2.is_some())
     }
 
-    /// Forgets the fencing tokens of a set of named shards, whose numbers a restore may free again.
-    pub(crate) fn forget_tokens(&self, set: &str) {
+    /// Lets the named shards of `set` continue from any earlier event, and lets their numbers be used
+    /// again. They may have no event until long after a restore.
+    pub(crate) fn start_over(&self, set: &str) {
         let mut tokens = self.tokens.borrow_mut();
         tokens.retain(|shard, _| shard.family() != set);
+        let mut former = self.former.borrow_mut();
+        self.seeds.borrow_mut().retain(|era, positions| {
+            let is_in_set = era.0.family() == set;
+            if is_in_set {
+                former.extend(positions.values().flatten().copied());
+            }
+            !is_in_set
+        });
     }
 
     /// Sets whether a shard may continue from an earlier event, as after a restore of its majority.
@@ -146,11 +158,15 @@ impl History {
         self.events += 1;
         self.first.get_or_insert(context.time());
         let (shard, seed) = (context.shard(), context.seed());
+        let event = (seed, context.fencing_token());
+        if oracle.former.borrow().contains(&event) {
+            return;
+        }
         let mut seeds = oracle.seeds.borrow_mut();
         let era = (shard.clone(), self.first, self.restored_at);
         let position = (self.events, previous_token);
         let known = seeds.entry(era).or_default().entry(position).or_default();
-        if !known.insert((seed, context.fencing_token())) {
+        if !known.insert(event) {
             return;
         }
         let mut tokens = oracle.tokens.borrow_mut();

@@ -21,7 +21,7 @@ impl NamedClients {
     /// Stops the clients until [`Self::resume`], because the cluster may lose data.
     pub(crate) fn interrupt(&mut self) {
         self.stop();
-        Oracle::get().forget_tokens(TENANTS);
+        Oracle::get().start_over(TENANTS);
     }
 
     /// Expects the effects of all calls that have ended before `time` to survive.
@@ -107,7 +107,7 @@ impl Shared {
             sleep(SURVEY_PAUSE).await;
         };
         self.trace.record(format_args!("{tenants:?} have survived"));
-        Oracle::get().forget_tokens(TENANTS);
+        Oracle::get().start_over(TENANTS);
         let now = self.now();
         self.state().checker.start_over(promise, &tenants, now);
         self.count("surveys");
