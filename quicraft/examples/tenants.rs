@@ -94,6 +94,7 @@ async fn watch_quotas(tenants: NamedShards<Tenant>) {
 
 /// Reports the tenant at least once after it has reached its quota. Never returns, so that a later
 /// leader takes over if this one fails.
+#[expect(clippy::infinite_loop, reason = "the work ends with the leadership")]
 async fn report_quota(name: &str, shard: &Shard<Tenant>) -> Infallible {
     let is_due = |tenant: &Tenant| tenant.settings.len() >= QUOTA && !tenant.was_reported;
     loop {

@@ -3,6 +3,8 @@
 //!
 //! This is a separate test binary because it counts the allocations of the whole process.
 
+#![expect(clippy::expect_used, reason = "a failed helper fails its test")]
+
 use std::alloc::System;
 use std::fs;
 use std::ops::Range;
