@@ -1301,7 +1301,12 @@ fn named_shards_have_golden_bytes() {
     ];
     all_variants(&commands);
 
-    let meta = crate::Meta::restored(plain_state());
+    // A learner of every group may not vote in a new one.
+    let mut state = plain_state();
+    for record in state.groups.values_mut() {
+        record.learners.clear();
+    }
+    let meta = crate::Meta::restored(state);
     for command in commands
         .map(|(command, _)| command)
         .into_iter()
