@@ -1,9 +1,9 @@
-//! The part of the cluster state that describes named shards, and the commands that change it
-//! (protocol rule M27).
+//! The part of the cluster state that describes named shards, and the commands that change it.
 //!
-//! A named shard is an ordinary group such as `tenants/17`. Its number is never reused, and determines
-//! its group ID. The name that the application has chosen is stored only here, so it appears in no
-//! path, metric or log, and nothing that refers to a group can reach a later shard with the same name.
+//! Protocol rule M27: a named shard is an ordinary group such as `tenants/17`. Its number is never reused,
+//! and determines its group ID. The name that the application has chosen is stored only here, so it
+//! appears in no path, metric or log, and nothing that refers to a group can reach a later shard with the
+//! same name.
 //!
 //! A new shard is first *pending*: its members run it, but it has no name and is not among
 //! [`MetaState::groups`]. It has no clients either, so it can be dropped at any time, and the status,
