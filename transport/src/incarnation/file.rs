@@ -66,6 +66,7 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
 }
 
 /// Durably appends `text` to a file of `length` bytes. A crash may leave a part of the text.
+#[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub(super) fn append(path: &Path, length: usize, text: &str) -> io::Result<()> {
     let mut file = with_reserve(|| OpenOptions::new().append(true).open(path))?;
     if file.metadata()?.len() != length as u64 {

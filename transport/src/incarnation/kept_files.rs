@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use quicraft_identity::internal::{create_private, sync_parent};
 
 use super::error::{IncarnationError, io_error};
-use super::file::{append, read, replace, replace_privately};
+use super::file::{read, replace, replace_privately};
 use crate::descriptors::with_reserve;
 use crate::lock::lock;
 
@@ -74,12 +74,13 @@ impl KeptFiles {
 
     /// Appends to a file. A crash may leave a part of `text`. If appending fails, for example because the
     /// file is missing or has another length, the whole file is replaced.
+    #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
     pub(crate) fn append(&self, name: &str, text: &str) -> Result<(), IncarnationError> {
         let known = self.known(name);
         let mut known = lock(&known);
         let path = self.directory.join(name);
         let earlier = known.as_deref().unwrap_or_default();
-        if append(&path, earlier.len(), text).is_err() {
+        if super::file::append(&path, earlier.len(), text).is_err() {
             replace(&path, &format!("{earlier}{text}"))?;
         }
         known.get_or_insert_default().push_str(text);
