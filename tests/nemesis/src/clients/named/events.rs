@@ -79,7 +79,9 @@ impl Shared {
     }
 
     fn created(&self, handle: &Handle) {
-        let (node, name, number) = (handle.access.node, &handle.name, handle.number());
+        let node = handle.access.node;
+        let name = &handle.name;
+        let number = handle.number();
         self.keep(handle.clone());
         let mut state = self.state();
         state.checker.named(name, number);

@@ -77,7 +77,8 @@ impl NamedClients {
 
     /// Deletes the shard `name` through `node`, because all of its data is lost.
     pub(crate) fn give_up(&self, node: &Node, name: &str) {
-        let (shared, name) = (self.shared.clone(), name.to_owned());
+        let shared = self.shared.clone();
+        let name = name.to_owned();
         if let Some(caller) = shared.serving.of(node.id).and_then(Caller::of) {
             node.run(|_| async move {
                 if shared.delete(&caller, &name, REQUEST_TIMEOUT).await == Ok(true) {

@@ -89,7 +89,8 @@ impl Shared {
     pub(crate) async fn verify(&self, nodes: &BTreeSet<u64>) -> Called<BTreeMap<String, u32>> {
         let mut shards = BTreeMap::new();
         for caller in self.callers_on(nodes)? {
-            let (node, manager) = (caller.access.node, &caller.access.manager);
+            let node = caller.access.node;
+            let manager = &caller.access.manager;
             shards.clear();
             for handle in self.list(&caller, &names()).await? {
                 shards.insert(handle.name.clone(), handle.number());

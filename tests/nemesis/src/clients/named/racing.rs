@@ -61,7 +61,8 @@ impl Shared {
     }
 
     async fn step(&self, patience: Duration, rng: &mut SmallRng) -> Called<()> {
-        let (callers, names) = (self.callers(), names());
+        let callers = self.callers();
+        let names = names();
         let caller = callers.choose(rng).ok_or("no node serves")?;
         let rival = callers.choose(rng).unwrap_or(caller);
         let name = &names[rng.random_range(0..names.len())];

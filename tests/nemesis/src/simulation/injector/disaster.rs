@@ -105,7 +105,7 @@ impl Injector {
             let votes = |node: &Node| voted_groups(node).contains(&name);
             // A node refuses to export or recover a shard that its release does not declare.
             let is_declared =
-                name.family() == TENANTS || running().all(|it| it.shard(&name).is_some());
+                name.family() == TENANTS || running().all(|node| node.shard(&name).is_some());
             voters.any(votes) && is_declared || name == meta_name()
         };
         running().count() == nodes.len() && shards.all(is_kept)

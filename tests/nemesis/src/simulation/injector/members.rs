@@ -50,7 +50,10 @@ impl Injector {
                 .running(it)
                 .is_some_and(|it| it.transport.cluster_uid() == 0)
         };
-        if !self.voting_members().all(|it| it == id || is_waiting(it)) {
+        if !self
+            .voting_members()
+            .all(|node| node == id || is_waiting(node))
+        {
             self.members.remove(&id);
             self.change_member(id);
         }
