@@ -589,6 +589,15 @@ fn row_of_whereabouts() -> Row {
     )
 }
 
+fn row_of_opened() -> Row {
+    (
+        "OPENED",
+        23,
+        (encoded(&GroupName::meta()), "04 6d657461"),
+        (encoded(&()), ""),
+    )
+}
+
 fn row_of_evidence() -> Row {
     use crate::cluster::evidence::Evidence;
     use crate::cluster::evidence::Replica::{Failed, FailedBefore, Running, Starting, Unused};
@@ -669,7 +678,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// Protocol rules M1, M3, M4, M6, M18, M20, M22: every request to a node, and its response, has a fixed encoding.
+/// Protocol rules M1, M3, M4, M6, M18, M20, M22, M27: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     let mut rows = rows_of_nodes();
@@ -678,6 +687,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     rows.push(row_of_whereabouts());
     rows.push(row_of_diagnostics());
     rows.push(row_of_evidence());
+    rows.push(row_of_opened());
     rows.sort_by_key(|row| row.1);
     check(&rows, include_str!("requests/control.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);

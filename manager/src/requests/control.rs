@@ -68,6 +68,9 @@ pub(crate) mod method {
     pub(crate) const DIAGNOSTICS: u16 = 21;
     /// Protocol rule M24: asks which families the node declares, and whether its replicas run.
     pub(crate) const EVIDENCE: u16 = 22;
+    /// Protocol rule M27: waits until the node has opened a pending shard. The response is empty, or is
+    /// a refusal.
+    pub(crate) const OPENED: u16 = 23;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it

@@ -113,6 +113,10 @@ impl Service for ControlService {
                     encoded(&manager.diagnostic_file(&name))
                 }
                 method::EVIDENCE => encoded(&evidence::describe(cluster)),
+                method::OPENED => {
+                    let opened = runtime.replicas.opened(&decoded(&body)?, deadline).await;
+                    encoded(&opened.map_err(not_now)?)
+                }
                 method::VITALS => vitals(&manager, deadline).await,
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,

@@ -4,25 +4,24 @@
 //! It scans all groups, so it pauses for too long to open a shard that a caller is waiting for.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quicraft_transport::internal::chance;
 use quicraft_transport::internal::connection_state::Backoff;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::cluster::replicas::Replicas;
 use crate::cluster::replicas::group_bootstrap::{initialize, registered};
-use crate::data::config::{ASK_TIMEOUT, RETRY_MIN};
+use crate::data::config::RETRY_MIN;
 use crate::data::meta::MetaCommand;
 use crate::data::meta::named::{NamedCommand, PendingShard};
-use crate::group::{GroupAction, GroupOperations};
-
-/// The term in which a group is bootstrapped, with or without a seed.
-const FIRST_TERM: u64 = 1;
+use crate::group::GroupOperations;
+use crate::requests::control::method;
 
 /// Does this node's work for the pending shards, until the cluster stops.
 pub(in crate::cluster) async fn follow_pending(cluster: Arc<Cluster>, replicas: Arc<Replicas>) {
@@ -156,15 +155,28 @@ async fn bootstrap(
         return false;
     }
 
-    let until = Instant::now() + ASK_TIMEOUT;
-    let initialized = initialize(cluster, group, voters, learners);
-    let (initialized, ()) = join(initialized, campaign(group, until)).await;
     let Ok(hosted) = cluster.local.hosted(&shard.group) else {
         return false;
     };
-    initialized.is_ok()
+    await_majority(cluster, shard).await
+        && initialize(cluster, group, voters, learners).await.is_ok()
         && hosted.client.confirm(cluster.ask_deadline()).await.is_ok()
         && await_commit(group, first_entry, cluster.ask_deadline()).await
+}
+
+/// Returns whether a majority of the voters has opened `shard` in time. The first election would
+/// otherwise fail, and be repeated only after the next probe.
+async fn await_majority(cluster: &Cluster, shard: &PendingShard) -> bool {
+    let deadline = cluster.ask_deadline();
+    let voters = &shard.record.voters;
+    let responses: FuturesUnordered<_> = voters
+        .iter()
+        .filter(|&&node| node != cluster.me())
+        .map(|&node| cluster.ask::<()>(node, method::OPENED, &shard.group, deadline))
+        .collect();
+    let needed = voters.len() / 2;
+    let opened = responses.filter(|response| ready(response.is_ok()));
+    opened.take(needed).count().await == needed
 }
 
 /// Returns whether the entry at `index` is committed by `deadline`. A voter confirms its leader before it
@@ -178,32 +190,4 @@ async fn await_commit(group: &Arc<dyn GroupOperations>, index: u64, deadline: In
         sleep(backoff.next_wait(chance::random())).await;
     }
     true
-}
-
-/// Starts elections until the group has a leader. The first election fails if the other voters are
-/// still opening the group, and adaptive timing would repeat it only after the next probe.
-///
-/// A later term shows that a majority has granted a pre-vote, and so has opened the group. Another
-/// election would then only interrupt the current one, which takes long if the disks are slow.
-async fn campaign(group: &Arc<dyn GroupOperations>, until: Instant) {
-    let mut backoff = Backoff::new(RETRY_MIN, ASK_TIMEOUT);
-    let mut moves = group.moves();
-    let elected =
-        async { while group.status().leader.is_none() && moves.next().await.is_some() {} };
-    let elections = async {
-        let mut next = Instant::now() + backoff.next_wait(chance::random());
-        while next < until {
-            sleep_until(next).await;
-            if group.sample().term > Some(FIRST_TERM) {
-                return;
-            }
-            next += backoff.next_wait(chance::random());
-            drop(group.act(GroupAction::Elect, next).await);
-        }
-    };
-    tokio::select! {
-        biased;
-        () = elected => {}
-        () = elections => {}
-    }
 }

@@ -233,6 +233,26 @@ impl Replicas {
         Ok(())
     }
 
+    /// Waits until this node has opened the new group `name`, but not past `deadline`.
+    pub(crate) async fn opened(
+        &self,
+        name: &GroupName,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let cluster = &self.cluster;
+        let is_open = || cluster.local.operations(name).is_ok();
+        if is_open() {
+            return Ok(());
+        }
+        // The leader of the meta group delays a commit that no reader asks for.
+        cluster.current_state(deadline).await?;
+        let mut opening = self.opening.subscribe();
+        match timeout_at(deadline, opening.wait_for(|_| is_open())).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(cluster.factory_error(name, "it has not been opened yet")),
+        }
+    }
+
     /// Returns whether the group's leader confirms that this node is no longer a member.
     ///
     /// The meta group records a departure before the group carries it out, and the group may rely

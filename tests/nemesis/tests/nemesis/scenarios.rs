@@ -227,18 +227,32 @@ fn second_group_needs_only_one_election_on_slow_disks() {
     assert_eq!(after.iter().find_map(term_in), Some(old_term + 1));
 }
 
-/// The bootstrap node repeats its first election quickly, but must not interrupt one that the voters are
-/// storing.
-#[test]
-fn named_shard_is_created_on_slow_disks() {
+/// Crashes a node, and makes each sync of the others take 900 ms. They must still create shards.
+fn create_shards_on_slow_disks(replicas: u8) {
     let fault = LastingFault::Crash(Some(900));
-    let steps = [(2, Step::Outage(Outage { node: 1, fault }))];
+    let steps = [
+        (0, Step::SetReplicas(2, replicas)),
+        (4, Step::Outage(Outage { node: 1, fault })),
+    ];
     let mut case = case(Kind::Node, Preset::Adaptive, &steps);
+    case.spec.features.has_factor = true;
     case.spec.features.has_named_shards = true;
     case.spec.features.has_few_sessions = true;
     let report = launcher().play(&case).unwrap();
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
     assert!(report.served_after.is_some(), "the outage was not checked");
+}
+
+/// The first election must not be interrupted while the voters store it.
+#[test]
+fn named_shard_is_created_on_slow_disks() {
+    create_shards_on_slow_disks(3);
+}
+
+/// A sole voter wins every pre-vote, so each further election would delay it by a sync.
+#[test]
+fn named_shard_with_one_voter_is_created_on_a_slow_disk() {
+    create_shards_on_slow_disks(1);
 }
 
 /// An operator's promotion is the one way in which a read replica gains a vote.
