@@ -22,6 +22,7 @@ use crate::data::meta::named::{Attempt, NAMED_SINCE, NamedCommand, check_name, n
 use crate::data::meta::{MetaCommand, MetaRefusal, MetaState, NewGroup};
 use crate::node::directory::Subject;
 use crate::plan::voters::{Inputs, place_named};
+use crate::requests::control::halfway_to;
 use crate::{ClusterError, FactoryError, GroupName, NodeRecord};
 
 /// The number of shards that a node creates concurrently. Further callers wait for their turn.
@@ -226,6 +227,12 @@ impl Creator {
         let cluster = &Arc::clone(&self.cluster);
         if let Some(existing) = self.outcome(None) {
             return Ok(Ok(existing));
+        }
+        // A node that has just started would get no replicas until its next report.
+        let absent = cluster.peers().table().out_of_service();
+        if !absent.is_empty() {
+            let deadline = halfway_to(self.deadline);
+            cluster.monitor.refresh(absent, deadline).await;
         }
         let running = Running::start(cluster, self.seed.clone());
         let attempt = running.attempt;

@@ -149,6 +149,14 @@ impl Table {
         self.rows.get(&node).is_some_and(|row| row.condition.is_out)
     }
 
+    /// Returns the connected nodes that have last reported that they cannot serve.
+    pub(crate) fn out_of_service(&self) -> Vec<u64> {
+        let nodes = self.rows.keys().copied();
+        nodes
+            .filter(|&node| self.is_up(node) && self.is_out(node))
+            .collect()
+    }
+
     /// Returns whether `node` works, and serves every group that other nodes serve.
     pub(crate) fn is_sound(&self, node: u64) -> bool {
         self.rows
