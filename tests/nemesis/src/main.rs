@@ -1,11 +1,15 @@
 //! Runs randomized fault simulations, one for each seed.
 
 use std::error::Error;
+use std::fmt;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use quicraft_nemesis::runner::{CHILD_ARGUMENT, Launcher, Options, play_as_child, run, simulate};
 use quicraft_nemesis::simulation::grow_and_lose_a_zone;
+use tokio::time::Instant;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -16,8 +20,9 @@ fn main() -> ExitCode {
     // A run covers many seeds, so logging is off unless `RUST_LOG` is set.
     let chosen = std::env::var("RUST_LOG").ok();
     if let Some(filter) = chosen.and_then(|text| text.parse::<Targets>().ok()) {
+        let virtual_time: fn(&mut Writer<'_>) -> fmt::Result = write_virtual_time;
         let lines = tracing_subscriber::fmt::layer();
-        let lines = lines.without_time().with_writer(std::io::stderr);
+        let lines = lines.with_timer(virtual_time).with_writer(std::io::stderr);
         tracing_subscriber::registry()
             .with(lines)
             .with(filter)
@@ -27,6 +32,13 @@ fn main() -> ExitCode {
         eprintln!("{error}");
         ExitCode::from(CANNOT_RUN)
     })
+}
+
+/// Writes the virtual time since the first line of the log.
+fn write_virtual_time(writer: &mut Writer<'_>) -> fmt::Result {
+    static FIRST: OnceLock<Instant> = OnceLock::new();
+    let seconds = FIRST.get_or_init(Instant::now).elapsed().as_secs_f64();
+    write!(writer, "{seconds:8.3}")
 }
 
 fn run_command() -> Result<ExitCode, Box<dyn Error>> {
