@@ -1,8 +1,10 @@
 //! Runs in which a careless operator makes explicit mistakes.
 
+use quicraft_manager::GroupRole;
 use quicraft_nemesis::cluster::{Durability, Features, Preset};
 use quicraft_nemesis::simulation::{
-    Absence, Casualties, Kind, Mistake, Repair, Report, Restore, RiskyAction, StateDamage, Step,
+    Absence, Casualties, Kind, Mistake, Place, Repair, Report, Restore, RiskyAction, StateDamage,
+    Step,
 };
 
 use crate::scenarios::{case, launcher};
@@ -61,6 +63,37 @@ fn restored_majority_keeps_the_writes_of_a_connected_voter() {
 fn voter_that_missed_a_finished_restore_does_not_answer_from_its_old_history() {
     let report = restore_majority(Some(Absence::Down(1)));
     assert_eq!(count(&report, "permitted losses"), 1);
+}
+
+/// The only copy of the shard that is left names two voters that no longer have it.
+#[test]
+fn shard_that_has_moved_since_the_restored_copies_is_repaired() {
+    let place = |node, role| {
+        Step::Place(Place {
+            node,
+            groups: 1,
+            role,
+            by: 1,
+        })
+    };
+    let mistake = Mistake {
+        action: RiskyAction::Restore(Restore {
+            nodes: 0b1100,
+            finished: 0b1100,
+            is_hasty: false,
+        }),
+        absence: Some(Absence::Dead(1)),
+        damage: None,
+    };
+    let steps = [
+        (0, Step::CopyNode(3)),
+        (0, Step::CopyNode(4)),
+        (1, place(4, Some(GroupRole::Voter))),
+        (1, place(2, None)),
+        (4, Step::Mistake(mistake)),
+    ];
+    let report = play(4, with_factor(), &steps);
+    assert_eq!(count(&report, "repairs after a restore"), 1);
 }
 
 #[test]

@@ -35,6 +35,7 @@ enum Remedy {
     Remove(u64),
     Replace { old: u64, new: u64 },
     Rebuild(GroupName, u64),
+    Repair(BTreeSet<u64>),
 }
 
 /// The operator's progress with the remedies.
@@ -102,6 +103,14 @@ impl Incident<'_> {
                 self.injector.reset_factor();
             }
             remedies.extend(self.replica_remedies(&mut progress)?);
+            let replaced: BTreeSet<_> = progress.replacements.keys().copied().collect();
+            if began.elapsed() > 4 * GRACE && !replaced.is_empty() && self.has_lost_shard() {
+                let repair = Remedy::Repair(replaced);
+                if !progress.calls.contains_key(&repair) {
+                    self.injector.repairs.count("repairs after a restore");
+                }
+                remedies.push(repair);
+            }
             for remedy in remedies {
                 self.call(remedy, &mut progress);
             }
@@ -198,6 +207,19 @@ impl Incident<'_> {
                 self.injector.named.give_up(helper, name);
             }
         }
+    }
+
+    /// Returns whether a shard of which no voter was spared still has no leader. If it has moved since
+    /// the copies were taken, the restored replicas may name voters that no longer exist.
+    fn has_lost_shard(&self) -> bool {
+        let Some(state) = self.helper().map(|node| node.cluster_state()) else {
+            return false;
+        };
+        self.shards.iter().any(|(group, (_, voters))| {
+            state.groups.contains_key(group)
+                && voters.iter().all(|&voter| !self.is_spared(voter))
+                && self.leader_of(group).is_none()
+        })
     }
 
     /// Returns the damaged replica, unless it has been rebuilt or deleted.
@@ -308,7 +330,7 @@ impl Incident<'_> {
         *in_flight = Arc::downgrade(&running);
         let record = match remedy {
             Remedy::Add(node) | Remedy::Replace { new: node, .. } => node,
-            Remedy::Remove(_) | Remedy::Rebuild(..) => helper.id,
+            Remedy::Remove(_) | Remedy::Rebuild(..) | Remedy::Repair(_) => helper.id,
         };
         let record = self.injector.cluster.record(record);
         // A contradicted replica is deleted only if the operator names a source.
@@ -335,6 +357,7 @@ impl Incident<'_> {
                         .err(),
                     None => manager.rebuild_replica(group, *node, &options).await.err(),
                 },
+                Remedy::Repair(lost) => manager.repair(lost.clone(), None, &options).await.err(),
             };
             let error = error.map(|error| error.to_string());
             trace.record(format_args!("{remedy:?} has ended: {error:?}"));
