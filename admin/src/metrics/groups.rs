@@ -27,6 +27,10 @@ use super::BUCKETS;
 /// How long a series outlasts its last handle, so that a scrape sees its final value.
 const LINGER: Duration = Duration::from_secs(60);
 
+/// The number of unused series that may linger. Without a limit, a node that deletes many groups in a
+/// short time would need more memory for their series than for its running groups.
+pub(super) const LINGERING_MAX: usize = 1_000;
+
 /// Passes the series of groups to [`GroupSeries`], and all others to the exporter.
 pub(super) struct SplitRecorder {
     pub(super) groups: Arc<GroupSeries>,
@@ -159,14 +163,18 @@ impl GroupSeries {
         lock(&self.help_texts).insert(metric.as_str().to_owned(), text.clone());
     }
 
-    /// Drops the series that have been unused for [`LINGER`], as far as earlier calls have seen.
+    /// Drops the series that have been unused for [`LINGER`], as far as earlier calls have seen, and
+    /// the unused series beyond [`LINGERING_MAX`].
     pub(super) fn remove_unused(&self, now: Instant) {
+        let mut lingering = 0;
         lock(&self.series).retain(|_, series| {
             if series.value.is_in_use() {
                 series.unused_since = None;
                 return true;
             }
-            now - *series.unused_since.get_or_insert(now) < LINGER
+            let is_recent = now - *series.unused_since.get_or_insert(now) < LINGER;
+            lingering += usize::from(is_recent);
+            is_recent && lingering <= LINGERING_MAX
         });
     }
 

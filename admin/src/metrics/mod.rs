@@ -24,7 +24,7 @@ static RECORDER: OnceLock<Option<Handle>> = OnceLock::new();
 const UPKEEP: Duration = Duration::from_secs(1);
 
 /// How often the recorder looks for unused series of groups. There may be a hundred thousand.
-const REMOVAL_INTERVAL: Duration = Duration::from_secs(15);
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The histogram that is exported in buckets, like those of groups. The exporter's default is a summary,
 /// which cannot be aggregated.
@@ -146,6 +146,7 @@ fn keep_up(recorder: &Handle) -> ! {
 
 #[cfg(test)]
 mod tests {
+    use super::groups::LINGERING_MAX;
     use super::*;
 
     #[test]
@@ -200,6 +201,28 @@ mod tests {
                 r#"quicraft_b{group="differs"} 1"#,
             ]
         );
+    }
+
+    #[test]
+    fn only_a_limited_number_of_unused_series_lingers() {
+        let (recorder, handle) = recorder().unwrap();
+        let register = |group: usize| {
+            metrics::with_local_recorder(
+                &recorder,
+                || metrics::counter!("quicraft_a_total", "group" => group.to_string()),
+            )
+        };
+        let count_after_removal = || {
+            handle.groups.remove_unused(Instant::now());
+            handle.render().matches("{group=").count()
+        };
+        let running = register(0);
+        (1..=LINGERING_MAX).map(register).for_each(drop);
+        assert_eq!(count_after_removal(), 1 + LINGERING_MAX);
+        drop(register(LINGERING_MAX + 1));
+        assert_eq!(count_after_removal(), 1 + LINGERING_MAX);
+        running.increment(7);
+        assert!(handle.render().contains(r#"{group="0"} 7"#));
     }
 
     #[test]
