@@ -20,13 +20,21 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(250);
 impl NamedClients {
     /// Stops the clients until [`Self::resume`], because the cluster may lose data.
     pub(crate) fn interrupt(&mut self) {
+        if self.shared.state().surveyed.is_some() {
+            self.unchecked = None;
+        }
         self.stop();
         Oracle::get().start_over(TENANTS);
     }
 
-    /// Expects the effects of all calls that have ended before `time` to survive.
+    /// Expects the effects of all calls that have ended before `time` to survive, except for those that the
+    /// previous interruption was allowed to lose.
     pub(crate) fn expect_before(&mut self, time: Instant) {
-        self.promise.before = time - self.shared.began;
+        match &self.unchecked {
+            // The clients have made no call since then.
+            Some(earlier) => self.promise.clone_from(earlier),
+            None => self.promise.before = time - self.shared.began,
+        }
     }
 
     /// Expects `group` to keep only the writes that have ended before `time`, if there is one.
@@ -92,6 +100,7 @@ impl NamedClients {
     pub(crate) fn resume(&mut self) {
         if self.task.is_empty() {
             let promise = std::mem::take(&mut self.promise);
+            self.unchecked = Some(promise.clone());
             self.spawn(Some(promise));
         }
     }

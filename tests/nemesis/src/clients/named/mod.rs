@@ -47,6 +47,8 @@ pub(crate) struct NamedClients {
     task: JoinSet<()>,
     /// The facts that must survive the current interruption.
     promise: Promise,
+    /// The facts that had to survive the previous interruption, if the clients have not checked them.
+    unchecked: Option<Promise>,
 }
 
 /// The clients' access to the nodes and to the checker. Clones share the same state.
@@ -103,6 +105,7 @@ impl NamedClients {
             is_racing: watch::Sender::new(true),
             task: JoinSet::new(),
             promise: Promise::default(),
+            unchecked: None,
         };
         clients.spawn(None);
         clients
