@@ -31,6 +31,7 @@ pub(crate) use self::proposals::{Proposal, Proposals};
 pub(crate) use self::timers::TimerClients;
 use crate::cluster::{App, Cluster, Contents, Proposer};
 use crate::kv::Encoding;
+use crate::ledger::REQUEST_TIMEOUT;
 use crate::trace::Trace;
 
 /// The number of clients per group. With three, a read and two writes can overlap.
@@ -169,11 +170,13 @@ impl Clients {
         }
     }
 
-    /// Writes and then reads a register of `group` at `node`. Returns whether both succeeded.
+    /// Writes and then reads a register of `group` at `node`. Returns whether both succeeded. `sync` is the
+    /// duration of a sync if the disks are slow, and otherwise zero.
     pub(crate) fn write_and_read(
         &self,
         group: &GroupName,
         node: u64,
+        sync: Duration,
     ) -> impl Future<Output = bool> + use<> {
         let workload = Workload {
             encodings: &[Encoding::Plain],
@@ -195,7 +198,9 @@ impl Clients {
                     return false;
                 };
                 let written = client.change_through(proposer.clone(), 0, false).await;
-                let read = client.query_at(&proposer, 0).await;
+                // If a timer is due, a query waits for up to two commits, of two syncs each.
+                let patient = proposer.with_timeout(REQUEST_TIMEOUT + 4 * sync);
+                let read = client.query_at(&patient, 0).await;
                 return matches!((written, read), (Outcome::Written, Outcome::Read(_)));
             }
             let Some((hosted, access)) = replica else {

@@ -2,6 +2,7 @@
 //! or without a session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quicraft::Error;
 use quicraft_manager::{
@@ -95,6 +96,16 @@ impl Proposer {
             route @ AnyRoute::Api(_) => route,
         };
         Ok(Self { route, ..self })
+    }
+
+    /// Sets the timeout of the requests that go through the `quicraft` crate.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        let route = match self.route {
+            AnyRoute::Api(shard) => AnyRoute::Api(shard.with_timeout(timeout)),
+            route => route,
+        };
+        Self { route, ..self }
     }
 
     /// Queries a register. Returns `None` if that fails, or if the shard has no queries.

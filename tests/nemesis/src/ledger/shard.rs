@@ -44,6 +44,14 @@ impl AnyShard {
             .or_else(|| typed(node, name).map(Self::OnDisk))
     }
 
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        match self {
+            Self::One(shard) => Self::One(shard.with_timeout(timeout)),
+            Self::Two(shard) => Self::Two(shard.with_timeout(timeout)),
+            Self::OnDisk(shard) => Self::OnDisk(shard.with_timeout(timeout)),
+        }
+    }
+
     pub(crate) fn name(&self) -> &GroupName {
         on_any!(self, it => it.name())
     }

@@ -116,7 +116,8 @@ impl Exam<'_> {
         let (nodes, mut requests) = (self.nodes(), Vec::new());
         for group in &self.injector.cluster.plan().groups {
             for &node in &nodes {
-                let (request, group) = (self.clients.write_and_read(group, node), group.clone());
+                let request = self.clients.write_and_read(group, node, Duration::ZERO);
+                let group = group.clone();
                 requests.push(async move { request.await.then_some(group) });
             }
         }

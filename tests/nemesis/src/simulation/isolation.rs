@@ -28,7 +28,7 @@ pub(super) async fn check(injector: &mut Injector, clients: &Clients, observer: 
     while Instant::now() < end {
         let requests = groups[1..].iter().flat_map(|group| {
             nodes.iter().map(move |&node| async move {
-                let has_served = clients.write_and_read(group, node).await;
+                let has_served = clients.write_and_read(group, node, Duration::ZERO).await;
                 (!has_served).then(|| format!("{group} fails at node {node}"))
             })
         });

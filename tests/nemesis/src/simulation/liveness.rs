@@ -20,7 +20,7 @@ use crate::trace::Trace;
 pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of slow disk syncs by which that time is extended. An election and the first write need
 /// about ten in a row, and a group may move its leader after the failover.
-const SLOW_SYNCS: u64 = 20;
+const SLOW_SYNCS: u32 = 20;
 /// For how long every request must then succeed. A single success may be luck, or may precede the
 /// effect of the fault.
 const HOLD: Duration = Duration::from_secs(5);
@@ -38,16 +38,17 @@ pub(super) async fn check(
 ) -> Option<Duration> {
     let mut majority = injector.begin_outage(outage).await?;
     trace.record(format_args!("{majority:?}"));
-    let slow_syncs = match outage.fault {
-        LastingFault::Crash(Some(millis)) => Duration::from_millis(SLOW_SYNCS * u64::from(millis)),
+    let sync = match outage.fault {
+        LastingFault::Crash(Some(millis)) => Duration::from_millis(millis.into()),
         _ => Duration::ZERO,
     };
+    let slow_syncs = sync * SLOW_SYNCS;
     let began = Instant::now();
     let mut serves_since = None;
     loop {
         let round = Instant::now();
         injector.drop_removed(&mut majority);
-        let requests = request_everywhere(&injector.cluster, &majority, clients);
+        let requests = request_everywhere(&injector.cluster, &majority, clients, sync);
         let mut problems = observing(injector, observer, requests).await;
         problems.extend(unready_nodes(&injector.cluster, &majority));
         if problems.is_empty() {
@@ -105,6 +106,7 @@ fn request_everywhere(
     cluster: &Cluster,
     majority: &Majority,
     clients: &Clients,
+    sync: Duration,
 ) -> impl Future<Output = Vec<String>> + use<> {
     let requests = cluster.plan().groups.iter().flat_map(|group| {
         majority
@@ -112,7 +114,7 @@ fn request_everywhere(
             .into_iter()
             .map(move |node| {
                 let problem = format!("{group} fails at node {node}");
-                let request = clients.write_and_read(group, node);
+                let request = clients.write_and_read(group, node, sync);
                 async move { (!request.await).then_some(problem) }
             })
     });
