@@ -37,8 +37,8 @@ pub(in crate::cluster) struct Inventory {
     /// The text that is currently on disk. The lock ensures that changes are written in the order
     /// in which they were made.
     written: tokio::sync::Mutex<String>,
-    /// Whether every earlier incarnation of this node kept the record up to date. If not, the node
-    /// may have left groups that the record does not list.
+    /// Whether the record is as old as the node's data. If not, the node may have left groups that the
+    /// record does not list.
     complete: bool,
     /// The IDs of the deleted groups that `release` or `forgotten` has already handled. This is
     /// `None` unless the record on disk was lost.
@@ -161,13 +161,6 @@ impl Record {
         }
         Some(())
     }
-
-    /// Returns whether the incarnation numbered `epoch` can trust the record to list every group
-    /// that this node has left. That requires the directly preceding incarnation to have written
-    /// the record. Versions that predate this file advance the epoch without updating the file.
-    const fn is_complete(&self, epoch: u64) -> bool {
-        self.epoch != 0 && self.epoch.saturating_add(1) == epoch
-    }
 }
 
 impl Inventory {
@@ -184,7 +177,7 @@ impl Inventory {
             None => Record::default(),
         };
 
-        let complete = first || record.is_complete(handle.epoch());
+        let complete = first || record.epoch != 0;
         record.epoch = if complete { handle.epoch() } else { 0 };
         let text = record.text();
         handle.keep(GROUPS, &text)?;
@@ -428,17 +421,5 @@ mod tests {
         ] {
             assert_eq!(Record::parse(damaged), None, "{damaged:?}");
         }
-    }
-
-    /// A version that predates this file may leave groups without recording it.
-    #[test]
-    fn skipped_incarnation_makes_the_record_incomplete() {
-        let of = |epoch| Record {
-            epoch,
-            ..Record::default()
-        };
-        assert!(of(3).is_complete(4));
-        assert!(!of(3).is_complete(5));
-        assert!(!of(0).is_complete(1));
     }
 }
