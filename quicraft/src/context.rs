@@ -149,8 +149,8 @@ impl Context {
     }
 
     /// Returns a random number that differs for each command and each timer. Clients cannot predict
-    /// it once the cluster has switched to protocol version 10. It follows from the shard's log and
-    /// snapshots, and has too few bits for a key.
+    /// it, unless the cluster has not finished an upgrade of Quicraft (see `docs/upgrading.md`). It
+    /// follows from the shard's log and snapshots, and has too few bits for a key.
     pub fn seed(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.index.to_le_bytes());

@@ -49,8 +49,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error of the kind [`Rejected`](crate::ErrorKind::Rejected) if the node is already in
-    /// the cluster as a voter, or if the cluster has not [switched](Node::activate_release) to protocol
-    /// version 10. Otherwise see [`Node::add_node`].
+    /// the cluster as a voter, or if the cluster has not [switched](Node::activate_release) after
+    /// an upgrade of Quicraft. Otherwise see [`Node::add_node`].
     ///
     /// # Cancel safety
     ///

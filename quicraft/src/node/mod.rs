@@ -81,9 +81,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// cluster records a change before it begins, and finishes it even if the call times out, is dropped
 /// or is interrupted by a crash. Repeat the call to wait again, or use [`Node::operations`] and
 /// [`Node::cancel_operation`]. The [manager](Node::manager) offers other timeouts.
-///
-/// A cluster that was upgraded from an earlier Quicraft version records changes once it has
-/// [switched](Node::activate_release). Until then, an interrupted call must be repeated.
 #[derive(Clone)]
 pub struct Node(Arc<Shared>);
 

@@ -269,14 +269,14 @@ impl RaftManager {
     /// Adds a node to the cluster as a learner of `groups`. A learner receives a group's log but
     /// does not vote.
     ///
-    /// With [`GroupSelection::All`], the node is a [read replica](RaftManager::add_read_replica), or
-    /// becomes one when the cluster switches to protocol version 10. A learner of only some groups
-    /// is an ordinary member, which votes in later families that have no replication factor.
+    /// With [`GroupSelection::All`], the node is a [read replica](RaftManager::add_read_replica).
+    /// A learner of only some groups is an ordinary member, which votes in later families that have
+    /// no replication factor.
     ///
     /// # Errors
     ///
-    /// See [`RaftManager::add_node`]. Once protocol version 10 is active, [`GroupSelection::All`] is
-    /// refused for a node that is in the cluster as a voter.
+    /// See [`RaftManager::add_node`]. [`GroupSelection::All`] is refused for a node that is in the
+    /// cluster as a voter.
     ///
     /// # Cancel safety
     ///
@@ -303,10 +303,10 @@ impl RaftManager {
     ///
     /// # Errors
     ///
-    /// Returns [`ClusterError::Refused`] if the [active protocol version](Self::active_protocol) is
-    /// below 10, or if the node is in the cluster as a voter. To convert such a node, first
-    /// [`place`](RaftManager::place) it as a learner in all groups. Otherwise see
-    /// [`RaftManager::add_node`].
+    /// Returns [`ClusterError::Refused`] if the cluster has not
+    /// [switched](Self::active_protocol) to this node's protocol yet, or if the node is in the
+    /// cluster as a voter. To convert a voter, first [`place`](RaftManager::place) it as a learner
+    /// in all groups. Otherwise see [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///

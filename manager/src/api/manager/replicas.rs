@@ -38,10 +38,10 @@ impl RaftManager {
     /// not know of a switch yet. Every member uses this version or a later one, so data in
     /// its formats is safe to replicate. The value is stored and never falls.
     ///
-    /// Every cluster switches to version 9 by itself. It switches further together with a
-    /// [release](Self::active_release), to the highest version that all nodes use. With
-    /// [`activates_releases`](crate::RaftManagerConfig::activates_releases), it also switches as
-    /// soon as all nodes use a new version, unless the switch is
+    /// Every cluster switches by itself to the oldest version that this node supports. It switches
+    /// further together with a [release](Self::active_release), to the highest version that all
+    /// nodes use. With [`activates_releases`](crate::RaftManagerConfig::activates_releases), it
+    /// also switches as soon as all nodes use a new version, unless the switch is
     /// [held back](Self::hold_release).
     pub fn active_protocol(&self) -> Option<u16> {
         let applied = self.directory().state().and_then(|state| state.protocol);

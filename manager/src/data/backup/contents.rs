@@ -60,11 +60,11 @@ pub struct BackupHeader {
     /// left out.
     pub groups: usize,
     /// The epoch of the node's last start before an export. `None` for an online backup, and for an
-    /// export by a release before 0.1.5.
+    /// export that does not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// The IDs of the groups whose replica in an export is outvoted, or fails to compute its
-    /// digest. Releases before 0.1.6 do not record them.
+    /// digest. The set is empty if the export does not record them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub outvoted: BTreeSet<u64>,
 }

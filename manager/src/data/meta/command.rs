@@ -232,7 +232,7 @@ pub enum MetaCommand {
     /// [`MetaCommand::Protocol`].
     Operation(OperationCommand),
     /// Takes a step in the creation of a named shard. Only the `quicraft` crate proposes it, and only
-    /// once protocol version 10 is active.
+    /// once the cluster has switched to a protocol that has named shards.
     #[doc(hidden)]
     Named(NamedCommand),
 }

@@ -129,11 +129,9 @@ pub struct MetaState {
     /// The protocol version that the cluster has switched to, or `None` before its first switch. See
     /// [`RaftManager::active_protocol`](crate::RaftManager::active_protocol).
     pub protocol: Option<u16>,
-    /// The operations that are in progress or have ended recently. There are none before the
-    /// cluster has switched its protocol version.
+    /// The operations that are in progress or have ended recently.
     pub operations: Operations,
     /// The IDs of the [read replicas](crate::RaftManager::add_read_replica), which vote in no group.
-    /// There are none before the cluster has switched to protocol version 10.
     pub read_replicas: BTreeSet<u64>,
     /// The names of the shards that the `quicraft` crate has created at run time. This field is not a
     /// stable API.

@@ -108,9 +108,9 @@ pub enum OperationCommand {
         /// The way in which the operation ends.
         outcome: Outcome,
     },
-    /// Creates those of the groups that do not exist yet, either all or none of them. Since protocol
-    /// version 9, the command has no effect if a group without a replication factor leaves out a
-    /// member that is staying, or a node that is joining as a voter.
+    /// Creates those of the groups that do not exist yet, either all or none of them. The command
+    /// has no effect if a group without a replication factor leaves out a member that is staying,
+    /// or a node that is joining as a voter.
     Create(Vec<NewGroup>),
     /// Deletes the groups with these names and IDs.
     Retire(Vec<(GroupName, u64)>),
