@@ -3,7 +3,8 @@
 //! A snapshot is due when the log has grown as large as the last snapshot, when it would release
 //! disk space, after a release marker, when a shard that has changed becomes idle, when the last
 //! attempt has failed, and when the node shuts down. Quicraft cannot see what a command deletes, so it
-//! measures the state from time to time. All shards of a node share one budget for that.
+//! measures the state from time to time. All shards of a node share one budget for that. A
+//! measurement serializes the state as a snapshot does, but writes nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

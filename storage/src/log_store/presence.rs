@@ -4,6 +4,8 @@
 //! thread and no timeout. A slow file system therefore only delays the check, and the check delays a
 //! write only while it restores a deleted segment. The thread also runs the [other checks](crate::restart)
 //! of the disk's files.
+//!
+//! The store survives a rename of its directory, because it opens files relative to that directory.
 
 use std::io;
 use std::path::PathBuf;

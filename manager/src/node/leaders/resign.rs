@@ -1,6 +1,9 @@
 //! Gives up the leadership of the groups that this node cannot serve, or should not serve because it
 //! is drained or its replica is in doubt. The node decides that alone, so it needs neither the meta group
 //! nor a cluster.
+//!
+//! A replica counts as stuck once it has been behind in applying committed entries for more than
+//! twice `health_grace`. A slow or lossy link can delay the resignation.
 
 use std::sync::{Arc, Weak};
 

@@ -1,5 +1,9 @@
 //! A wall clock that follows the majority of the nodes, and the time stamps that leaders take from
 //! it.
+//!
+//! A node compares the system clocks of all nodes periodically, and whenever it has become a
+//! leader. In between, it counts with its monotonic clock. It corrects its time only as far as a
+//! majority of the system clocks demands.
 
 mod agreement;
 mod stamper;

@@ -1,4 +1,8 @@
 //! Decides whether a follower still has a leader, and when it starts an election.
+//!
+//! An election needs several disk syncs in a row, so it may take twice as long as the last one, if
+//! that is more than the failure timeout. The last election of any group on this node counts too,
+//! because the disks may have become slow since this group's last election.
 
 use std::time::Duration;
 

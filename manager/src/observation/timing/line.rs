@@ -8,6 +8,7 @@
 //!
 //! A queue in the other direction counts only if it lasts. Whether another leader would do better is then
 //! unknown, so each node remembers that its line was full, and leaders stop moving once most lines were.
+//! Delays during a snapshot transfer, or for lack of CPU time, do not count.
 
 use std::time::Duration;
 
