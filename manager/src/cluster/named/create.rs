@@ -28,9 +28,13 @@ use crate::{ClusterError, FactoryError, GroupName, NodeRecord};
 /// The number of shards that a node creates concurrently. Further callers wait for their turn.
 const CONCURRENT_MAX: usize = 32;
 
-/// How long the first attempt waits for its bootstrap node. Each further attempt waits twice as long,
-/// so that one succeeds however slow the disks and the network are.
+/// How long the first attempt waits for its bootstrap node, at least. Each further attempt waits twice as
+/// long, so that one succeeds however slow that node is.
 const FIRST_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long a bootstrap may take, as a multiple of the time that the meta group needed to record the
+/// attempt. It has about ten syncs in a row, and on slow disks, another attempt would be no faster.
+const COMMITS_PER_BOOTSTRAP: u32 = 16;
 
 /// Stores the first state of a new group on this node, before the group is opened. It receives the
 /// group's ID and its voters, and may be called again for another attempt.
@@ -241,7 +245,9 @@ impl Creator {
             Err(setback) => return Ok(Err(setback)),
         };
         let begin = MetaCommand::Named(NamedCommand::Begin { group, attempt });
+        let began = Instant::now();
         cluster.record_and_apply(begin, self.deadline).await?;
+        let patience = patience.max(began.elapsed() * COMMITS_PER_BOOTSTRAP);
         let Some(number) = cluster.meta.state().named.number_of(attempt) else {
             return Ok(Err(Setback::Outdated));
         };
