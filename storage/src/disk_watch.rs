@@ -501,7 +501,7 @@ impl DiskWatch {
 
     async fn measure(&self) -> io::Result<DiskSpace> {
         let shared = Arc::clone(&self.0);
-        quicraft_transport::internal::task::spawn_blocking(move || shared.space()).await?
+        quicraft_transport::internal::task::spawn_check(move || shared.space()).await?
     }
 
     /// Measures the free space, and returns how long the next measurement can wait. `reserve` is

@@ -109,9 +109,7 @@ fn without_numbers(problem: &str) -> String {
 
 async fn stamp(files: &CredentialFiles) -> Option<FileStamp> {
     let files = files.clone();
-    crate::task::spawn_blocking(move || files.stamp())
-        .await
-        .ok()
+    crate::task::spawn_check(move || files.stamp()).await.ok()
 }
 
 /// Formats an error and its sources on one line.

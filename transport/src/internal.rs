@@ -95,6 +95,6 @@ pub mod redacted {
 pub mod task {
     pub use crate::task::{
         Blocking, OwnedTask, TaskOwner, detach, message_of, passed, run_blocking_work_inline,
-        spawn_blocking, spawn_blocking_on, yield_once,
+        spawn_blocking, spawn_blocking_on, spawn_check, yield_once,
     };
 }

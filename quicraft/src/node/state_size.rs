@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quicraft_transport::internal::task::spawn_blocking;
+use quicraft_transport::internal::task::spawn_check;
 use tokio::time::sleep;
 
 use crate::shard::{Host, Kind, size_of_files};
@@ -17,7 +17,7 @@ pub(super) async fn report(host: Arc<Host>, directory: PathBuf) {
     let gauge = metrics::gauge!("quicraft_state_bytes");
     while !host.stopped.initialized() {
         let directory = directory.clone();
-        let on_disk = spawn_blocking(move || size_of_files(&directory))
+        let on_disk = spawn_check(move || size_of_files(&directory))
             .await
             .unwrap_or(0);
         let in_memory: u64 = host

@@ -51,6 +51,7 @@ mod tasks;
 #[path = "../../examples/tenants.rs"]
 #[expect(dead_code, reason = "the example has its own entry point")]
 mod tenants;
+mod threads;
 mod time;
 mod waiting;
 mod waiting_queries;

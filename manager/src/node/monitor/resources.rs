@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 
 use quicraft_transport::internal::lock;
-use quicraft_transport::internal::task::spawn_blocking;
+use quicraft_transport::internal::task::spawn_check;
 use tokio::time::sleep;
 
 use super::{Monitor, process};
@@ -65,7 +65,7 @@ pub(crate) async fn measure_process(monitor: Weak<Monitor>) {
             };
             (process::memory_used(), limit, process::descriptors())
         };
-        let (used, limit, descriptors) = spawn_blocking(measure).await.unwrap_or_default();
+        let (used, limit, descriptors) = spawn_check(measure).await.unwrap_or_default();
         known_limit = limit;
         let Some(monitor) = monitor.upgrade() else {
             return;
