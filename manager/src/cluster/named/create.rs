@@ -165,6 +165,12 @@ pub(crate) fn create(
     Box::pin(async move { receiver.await.unwrap_or(Err(ClusterError::ShuttingDown)) })
 }
 
+/// Returns how long a bootstrap may take if the meta group has needed `commit` for one command. That may
+/// have been an outlier, so half of the `remaining` time is kept for another bootstrap node.
+fn time_to_bootstrap(commit: Duration, remaining: Duration) -> Duration {
+    (commit * COMMITS_PER_BOOTSTRAP).min(remaining / 2)
+}
+
 struct Creator {
     cluster: Arc<Cluster>,
     set: GroupName,
@@ -247,7 +253,8 @@ impl Creator {
         let begin = MetaCommand::Named(NamedCommand::Begin { group, attempt });
         let began = Instant::now();
         cluster.record_and_apply(begin, self.deadline).await?;
-        let patience = patience.max(began.elapsed() * COMMITS_PER_BOOTSTRAP);
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let patience = patience.max(time_to_bootstrap(began.elapsed(), remaining));
         let Some(number) = cluster.meta.state().named.number_of(attempt) else {
             return Ok(Err(Setback::Outdated));
         };
@@ -351,5 +358,17 @@ impl Creator {
             set: self.set.family().to_owned(),
             reason: setback.to_string(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_commit_extends_an_attempt_but_leaves_time_for_another() {
+        let seconds = Duration::from_secs;
+        assert_eq!(time_to_bootstrap(seconds(1), seconds(60)), seconds(16));
+        assert_eq!(time_to_bootstrap(seconds(1), seconds(10)), seconds(5));
     }
 }
