@@ -20,9 +20,6 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(250);
 impl NamedClients {
     /// Stops the clients until [`Self::resume`], because the cluster may lose data.
     pub(crate) fn interrupt(&mut self) {
-        if self.shared.state().surveyed.is_some() {
-            self.unchecked = None;
-        }
         self.stop();
         Oracle::get().start_over(TENANTS);
     }
@@ -30,9 +27,10 @@ impl NamedClients {
     /// Expects the effects of all calls that have ended before `time` to survive, except for those that the
     /// previous interruption was allowed to lose.
     pub(crate) fn expect_before(&mut self, time: Instant) {
-        match &self.unchecked {
+        let unchecked = self.shared.state().unchecked.clone();
+        match unchecked {
             // The clients have made no call since then.
-            Some(earlier) => self.promise.clone_from(earlier),
+            Some(earlier) => self.promise = earlier,
             None => self.promise.before = time - self.shared.began,
         }
     }
@@ -100,7 +98,7 @@ impl NamedClients {
     pub(crate) fn resume(&mut self) {
         if self.task.is_empty() {
             let promise = std::mem::take(&mut self.promise);
-            self.unchecked = Some(promise.clone());
+            self.shared.state().unchecked = Some(promise.clone());
             self.spawn(Some(promise));
         }
     }
@@ -120,6 +118,7 @@ impl Shared {
         Oracle::get().start_over(TENANTS);
         let now = self.now();
         self.state().checker.start_over(promise, &tenants, now);
+        self.state().unchecked = None;
         self.count("surveys");
         self.check();
     }

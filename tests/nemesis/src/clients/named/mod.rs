@@ -47,8 +47,6 @@ pub(crate) struct NamedClients {
     task: JoinSet<()>,
     /// The facts that must survive the current interruption.
     promise: Promise,
-    /// The facts that had to survive the previous interruption, if the clients have not checked them.
-    unchecked: Option<Promise>,
 }
 
 /// The clients' access to the nodes and to the checker. Clones share the same state.
@@ -76,6 +74,8 @@ struct State {
     views: BTreeMap<u64, View>,
     /// When the clients last learned which shards exist. It is `None` while they wait for that.
     surveyed: Option<Duration>,
+    /// The facts that had to survive the previous interruption, if the clients have not checked them.
+    unchecked: Option<Promise>,
     counts: BTreeMap<&'static str, usize>,
 }
 
@@ -105,7 +105,6 @@ impl NamedClients {
             is_racing: watch::Sender::new(true),
             task: JoinSet::new(),
             promise: Promise::default(),
-            unchecked: None,
         };
         clients.spawn(None);
         clients

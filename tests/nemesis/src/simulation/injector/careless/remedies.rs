@@ -209,15 +209,18 @@ impl Incident<'_> {
         }
     }
 
-    /// Returns whether a shard of which no voter was spared still has no leader. If it has moved since
-    /// the copies were taken, the restored replicas may name voters that no longer exist.
+    /// Returns whether a shard has no leader, and no replica that knows its voters. That happens if none
+    /// of them was spared, and the shard has moved since the copies were taken.
     fn has_lost_shard(&self) -> bool {
         let Some(state) = self.helper().map(|node| node.cluster_state()) else {
             return false;
         };
         self.shards.iter().any(|(group, (_, voters))| {
+            let members = self.injector.running_members();
+            let mut replicas = members.filter_map(|node| node.manager.operations(group).ok());
             state.groups.contains_key(group)
                 && voters.iter().all(|&voter| !self.is_spared(voter))
+                && replicas.all(|replica| !replica.status().voters.iter().eq(voters))
                 && self.leader_of(group).is_none()
         })
     }
