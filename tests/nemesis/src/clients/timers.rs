@@ -30,6 +30,9 @@ const LONG: Duration = Duration::from_secs(20);
 const LATE_MAX: Duration = Duration::from_secs(11);
 /// The number of timers in a backlog, and of the commands that are sent at the same moment.
 const BACKLOG: (u32, usize) = (30_000, 30);
+/// The number of timers that a client follows concurrently. During a long outage, their retries would
+/// otherwise pile up, and the run would take very long.
+const WAITERS_MAX: usize = 150;
 
 /// The clients of all groups.
 #[derive(Debug)]
@@ -124,6 +127,11 @@ impl Client {
     async fn run(self, mut rng: SmallRng, stopped: watch::Receiver<bool>) -> Waiters {
         let mut waiters = JoinSet::new();
         for number in (self.first..).take_while(|_| !*stopped.borrow()) {
+            while waiters.try_join_next().is_some() {}
+            if waiters.len() >= WAITERS_MAX {
+                sleep(REST).await;
+                continue;
+            }
             let longest = if rng.random_ratio(1, 8) { LONG } else { SHORT };
             let delay = rng.random_range(Duration::ZERO..longest);
             let rng_of_timer = SmallRng::seed_from_u64(rng.random());
