@@ -66,6 +66,8 @@ pub(super) struct OlderNodes<'a> {
     pub(super) family: &'a Family,
     /// The nodes that have a replica of the shard.
     pub(super) holders: Vec<u64>,
+    /// The holders that are not read replicas.
+    pub(super) voters: Vec<u64>,
 }
 
 impl OlderNodes<'_> {
@@ -125,7 +127,11 @@ impl OlderNodes<'_> {
 
         loop {
             let mut older = self.older();
-            let is_minority = older.is_empty() || 2 * older.len() < self.holders.len();
+            let older_voters = older
+                .iter()
+                .filter(|node| self.voters.contains(&node.get()))
+                .count();
+            let is_minority = older_voters == 0 || 2 * older_voters < self.voters.len();
             // A node that connects later is asked in the next round.
             older.retain(|&node| self.transport.peer(node).is_linked());
             let until = if is_minority {

@@ -131,6 +131,21 @@ async fn only_commands_that_older_nodes_would_misread_are_refused_until_the_swit
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn read_replica_does_not_count_towards_a_majority_of_older_nodes() {
+    let mut cluster = TestCluster::start(3, release::<Old, 1>).await.unwrap();
+    let read_replica = cluster.add_read_replica().await.unwrap();
+    cluster.reconfigure(release::<New, 2>);
+    for id in 1..=2 {
+        cluster.restart(id).await.unwrap();
+    }
+    cluster.stop(read_replica).await.unwrap();
+    cluster.stop(3).await.unwrap();
+    let plain = new(None, Priority::Normal);
+    assert_eq!(shard(cluster.node(1)).propose(plain).await.unwrap(), 1);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn use_of_a_field_is_refused_after_commands_without_it_have_passed() {
     let mut cluster = TestCluster::start(2, release::<Old, 1>).await.unwrap();
     cluster.reconfigure(release::<Owned, 2>);
