@@ -481,6 +481,8 @@ async fn make_mistake(
         injector.finish_upgrade();
     }
     injector.finish_protocol_upgrade();
+    // New shards cause moves, which could copy the damaged replica before any comparison has found it.
+    injector.named.set_racing(mistake.damage.is_none());
     let deadline = heal(injector, observer, trace).await + MEMBERSHIP_TIMEOUT;
     while let Some(trouble) = injector.trouble() {
         if Instant::now() >= deadline {

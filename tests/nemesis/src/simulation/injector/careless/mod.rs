@@ -136,6 +136,7 @@ impl<'a> Incident<'a> {
     /// Damages a replica and takes nodes away, while the ordinary clients are still running.
     pub(in crate::simulation) async fn strike(&mut self) -> Result<(), Violated> {
         self.damage_and_remove_node().await?;
+        self.injector.named.set_racing(true);
         if let RiskyAction::Repair(repair) = self.mistake.action {
             self.let_survivor_lag(repair).await;
         }
