@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use quicraft_manager::{GroupName, MetaState};
 use quicraft_transport::internal::task::spawn_blocking;
 use quicraft_transport::internal::{Codec as _, RaftCodec};
 use quicraft_transport::link::{CallLane, Request};
@@ -66,7 +67,7 @@ pub(super) struct OlderNodes<'a> {
     pub(super) family: &'a Family,
     /// The nodes that have a replica of the shard.
     pub(super) holders: Vec<u64>,
-    /// The holders that are not read replicas.
+    /// The holders on which the shard's majority depends.
     pub(super) voters: Vec<u64>,
 }
 
@@ -171,6 +172,22 @@ impl OlderNodes<'_> {
         let reply = peer.call(CallLane::Call, request, deadline).await.ok()?;
         Some((node, RaftCodec::decode(&reply).ok()?))
     }
+}
+
+/// Returns the holders of `shard` that vote. The source of a move is recorded as a learner, but votes until
+/// its successor has the data.
+pub(super) fn voting_holders(cluster: &MetaState, shard: &GroupName) -> Vec<u64> {
+    let Some(record) = cluster.groups.get(shard) else {
+        return Vec::new();
+    };
+    let mut voters = record.voters.iter();
+    let is_moving = voters.any(|&node| cluster.is_arriving(shard, node));
+    cluster
+        .holders(shard)
+        .filter(|&node| {
+            record.voters.contains(&node) || is_moving && !cluster.is_read_replica(node)
+        })
+        .collect()
 }
 
 fn encoded(message: &impl Serialize) -> Option<Bytes> {
