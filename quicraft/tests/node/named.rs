@@ -223,6 +223,10 @@ async fn leaders_of_new_shards_are_spread() {
 async fn factor_spreads_shards_and_waiters_without_a_replica_see_the_deletion() {
     let configure = |node| declare(node).replicas("tenants", 3);
     let cluster = TestCluster::start(4, configure).await.unwrap();
+    // A node gets no replica while its latest health report says that it is starting.
+    for node in cluster.nodes() {
+        eventually(|| node.manager().health().reasons.is_empty()).await;
+    }
     let set = tenants(cluster.node(1));
     let mut held = BTreeMap::<u64, usize>::new();
     let mut remote = None;
