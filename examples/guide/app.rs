@@ -1,5 +1,5 @@
-//! The guide's application: its commands, responses and state machine. The only parts that any
-//! stage of the guide adds are those marked "For the manager".
+//! The guide's application: its commands, responses and state machine. The parts marked "For the
+//! manager" are needed only if the `meta` group runs on the application's own storage.
 
 use std::collections::BTreeMap;
 use std::fmt;

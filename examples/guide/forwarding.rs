@@ -13,12 +13,12 @@ use quicraft_transport::service::{CallContext, Service};
 use quicraft_transport::{
     AlreadyRegistered, GroupId, NodeId, Refusal, RefusalCode, Registration, TransportHandle,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::app::{Answer, Command, Machine, Types};
 
-/// The service needs a group ID that no Raft group uses.
-const WRITES: GroupId = GroupId::new(1_000);
+/// The service needs a group ID that no Raft group uses. The manager counts its IDs up from 1.
+const WRITES: GroupId = GroupId::new(1_000_000_000);
 const WRITE: u16 = 1;
 
 struct Writes(Raft<Types, Machine>);
@@ -66,11 +66,12 @@ pub async fn write(
     transport.check_command(&command)?;
     let leader = raft.current_leader().await.ok_or("no leader is known")?;
     let leader = NodeId::new(leader)?;
+    let deadline = Instant::now() + Duration::from_secs(10);
     if leader == transport.node_id() {
-        return Ok(raft.client_write(command).await?.data);
+        let written = timeout_at(deadline, raft.client_write(command)).await??;
+        return Ok(written.data);
     }
     let request = Request::new(WRITES, WRITE, serde_json::to_vec(&command)?.into());
-    let deadline = Instant::now() + Duration::from_secs(10);
     let peer = transport.peer(leader);
     let reply = peer.call(CallLane::Call, request, deadline).await?;
     Ok(serde_json::from_slice(&reply)?)

@@ -10,3 +10,4 @@ pub mod http;
 pub mod on_manager;
 pub mod on_transport;
 pub mod own_network;
+pub mod server;

@@ -18,7 +18,10 @@ mod wan;
 use std::fs;
 use std::path::Path;
 
-use self::stages::{on_manager, on_transport, own_network};
+use quicraft_manager::GroupName;
+
+use self::stages::on_manager::AppGroup;
+use self::stages::{on_manager, on_transport, own_network, server};
 use crate::support::{files, top};
 
 #[tokio::test]
@@ -29,13 +32,40 @@ async fn stage_one_runs_on_its_own_network() {
 #[tokio::test]
 async fn stage_two_runs_on_the_transport() {
     let data = tempfile::tempdir().unwrap();
-    on_transport::run(data.path()).await.unwrap();
+    let servers = server::set_up(data.path(), 2).unwrap();
+    on_transport::run(&servers).await.unwrap();
 }
 
 #[tokio::test]
 async fn stage_three_runs_on_the_manager_and_grows() {
     let data = tempfile::tempdir().unwrap();
-    on_manager::run(data.path()).await.unwrap();
+    let servers = server::set_up(data.path(), 3).unwrap();
+    on_manager::run(&servers).await.unwrap();
+}
+
+#[tokio::test]
+async fn stage_three_keeps_the_data_of_stage_two() {
+    let data = tempfile::tempdir().unwrap();
+    let servers = server::set_up(data.path(), 2).unwrap();
+    on_transport::run(&servers).await.unwrap();
+
+    let nodes = on_manager::take_over(&servers).await.unwrap();
+    let words = GroupName::parse("words").unwrap();
+    let groups: Vec<AppGroup> = nodes
+        .iter()
+        .map(|node| node.manager.group(&words).unwrap())
+        .collect();
+    for group in &groups {
+        let value = on_manager::get(group, "stage").await.unwrap();
+        assert_eq!(value.as_deref(), Some("two"));
+    }
+
+    on_manager::put(&groups[1], "stage", "three").await.unwrap();
+    let value = on_manager::get(&groups[0], "stage").await.unwrap();
+    assert_eq!(value.as_deref(), Some("three"));
+    for node in nodes {
+        on_manager::stop(node).await.unwrap();
+    }
 }
 
 /// Normalises code for comparison by removing whitespace and trailing commas.
