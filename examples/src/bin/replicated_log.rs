@@ -1,5 +1,5 @@
 //! A replicated log on openraft 0.9: three nodes and one group, with one authenticated link per
-//! pair of nodes.
+//! pair of nodes. The leader stops halfway, and the other two nodes continue.
 //!
 //! All nodes run in one process to keep the example short, but separate processes would work the
 //! same way. The storage is openraft's in-memory store, which a real application would replace.
@@ -14,15 +14,19 @@ use std::time::Duration;
 
 use openraft_memstore09::{ClientRequest, MemStore, TypeConfig};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_transport::openraft_09::openraft::error::{ClientWriteError, RaftError};
 use quicraft_transport::openraft_09::openraft::storage::Adaptor;
 use quicraft_transport::openraft_09::openraft::{Config, EntryPayload, Raft, RaftLogReader as _};
 use quicraft_transport::openraft_09::{MemorySnapshots, RaftFactory, serve, timing};
 use quicraft_transport::{
     GroupId, Incarnation, Registration, RosterEntry, Transport, TransportConfig,
 };
+use tokio::time::{sleep, timeout};
 
-const GROUP: GroupId = GroupId::new(1);
+const GROUP: GroupId = GroupId::new(10);
 const LIMIT: Duration = Duration::from_secs(60);
+/// The pause before a write is retried, while no node leads.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 struct Node {
     raft: Raft<TypeConfig>,
@@ -62,14 +66,56 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
     })
 }
 
-/// Returns the lines in a node's log.
+async fn stop(node: Node) -> Result<(), Box<dyn Error>> {
+    node.raft.shutdown().await?;
+    node.transport.shutdown(Duration::from_secs(5)).await;
+    Ok(())
+}
+
+/// The result of appending a line.
+struct Appended {
+    leader: u64,
+    index: u64,
+}
+
+/// Appends a line through the current leader, and retries if the leader changes. `serial`
+/// identifies the line, because a retry may put it into the log a second time.
+async fn append(
+    nodes: &BTreeMap<u64, Node>,
+    serial: u64,
+    line: &str,
+) -> Result<Appended, Box<dyn Error>> {
+    let request = ClientRequest {
+        client: "me".to_owned(),
+        serial,
+        status: line.to_owned(),
+    };
+    let attempts = async {
+        loop {
+            for (&id, node) in nodes {
+                match node.raft.client_write(request.clone()).await {
+                    Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
+                    result => return (id, result),
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    let (leader, result) = timeout(LIMIT, attempts).await?;
+    let index = result?.log_id.index;
+    Ok(Appended { leader, index })
+}
+
+/// Returns the lines in a node's log, without those that a retry has repeated.
 async fn lines(store: &Arc<MemStore>) -> Result<Vec<String>, Box<dyn Error>> {
     let entries = Arc::clone(store).try_get_log_entries(..).await?;
-    let lines = entries.into_iter().filter_map(|entry| match entry.payload {
-        EntryPayload::Normal(request) => Some(request.status),
-        EntryPayload::Blank | EntryPayload::Membership(_) => None,
-    });
-    Ok(lines.collect())
+    let mut lines = BTreeMap::new();
+    for entry in entries {
+        if let EntryPayload::Normal(request) = entry.payload {
+            lines.insert(request.serial, request.status);
+        }
+    }
+    Ok(lines.into_values().collect())
 }
 
 #[tokio::main]
@@ -90,34 +136,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let members: BTreeMap<u64, ()> = nodes.keys().map(|&id| (id, ())).collect();
     nodes[&1].raft.initialize(members).await?;
-    let metrics = nodes[&1]
-        .raft
-        .wait(Some(LIMIT))
-        .metrics(|metrics| metrics.current_leader.is_some(), "a leader")
-        .await?;
-    let leader = metrics.current_leader.ok_or("no leader")?;
+    append(&nodes, 1, "a line").await?;
+    let leader = append(&nodes, 2, "another line").await?.leader;
 
-    let mut last = None;
-    for (serial, line) in (1..).zip(["a line", "another line", "the last line"]) {
-        let request = ClientRequest {
-            client: "me".to_owned(),
-            serial,
-            status: line.to_owned(),
-        };
-        let response = nodes[&leader].raft.client_write(request).await?;
-        last = Some(response.log_id.index);
-    }
+    // Stop the leader. The other two nodes elect a new one, which accepts the last line.
+    stop(nodes.remove(&leader).ok_or("unknown leader")?).await?;
+    println!("the leader, node {leader}, has stopped");
+    let last = append(&nodes, 3, "the last line").await?;
     for (id, node) in &nodes {
         node.raft
             .wait(Some(LIMIT))
-            .applied_index_at_least(last, "the last line")
+            .applied_index_at_least(Some(last.index), "the last line")
             .await?;
         println!("node {id} has {:?}", lines(&node.store).await?);
     }
 
     for node in nodes.into_values() {
-        node.raft.shutdown().await?;
-        node.transport.shutdown(Duration::from_secs(5)).await;
+        stop(node).await?;
     }
     Ok(())
 }

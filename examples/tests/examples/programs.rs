@@ -12,34 +12,43 @@ use tempfile::TempDir;
 
 use crate::support::{LONG, Running};
 
+/// Runs a program until it exits successfully, and returns its output.
+fn output_of(program: &mut Command) -> String {
+    let output = program.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 /// Uses fewer groups than the default, because this is a debug build.
 #[test]
 fn the_counter_counts_in_many_groups() {
-    let output = Command::new(env!("CARGO_BIN_EXE_counter"))
-        .arg("12")
-        .output()
-        .unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{errors}");
     assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
+        output_of(Command::new(env!("CARGO_BIN_EXE_counter")).arg("12")),
         "1000 visits were counted in 12 groups\nnode 3 reads a total of 1000\nand has 2 links\n"
     );
 }
 
+#[test]
+fn two_nodes_keep_writing_after_a_change_of_leader() {
+    let output = output_of(&mut Command::new(env!("CARGO_BIN_EXE_two_nodes")));
+    let expected = [(1, 2), (2, 1)].map(|(before, after)| {
+        format!(
+            "node {before} has replicated \"hello\"\nnode {after} has replicated \"hello again\"\n"
+        )
+    });
+    assert!(expected.contains(&output), "{output}");
+}
+
 #[cfg(feature = "openraft-09")]
 #[test]
-fn a_log_is_replicated_by_openraft_0_9() {
-    let output = Command::new(env!("CARGO_BIN_EXE_replicated_log"))
-        .output()
-        .unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{errors}");
+fn a_log_is_replicated_by_openraft_0_9_after_its_leader_stops() {
+    let output = output_of(&mut Command::new(env!("CARGO_BIN_EXE_replicated_log")));
     let has = r#"has ["a line", "another line", "the last line"]"#;
-    assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
-        format!("node 1 {has}\nnode 2 {has}\nnode 3 {has}\n")
-    );
+    let expected = [(1, 2, 3), (2, 1, 3), (3, 1, 2)].map(|(leader, first, second)| {
+        format!("the leader, node {leader}, has stopped\nnode {first} {has}\nnode {second} {has}\n")
+    });
+    assert!(expected.contains(&output), "{output}");
 }
 
 /// Creates certificates with the commands in docs/spiffe.md, or with this project's CA if openssl
