@@ -97,7 +97,7 @@ impl NodeBuilder {
     /// Restores a [backup](Node::backup) into this node's empty data directory, as a new cluster.
     ///
     /// Afterwards, start this node, and start the other [members](Self::members) with empty data
-    /// directories. The new cluster serves once most of them have joined. The old cluster and the new
+    /// directories. The new cluster serves once most of them have started. The old cluster and the new
     /// one refuse each other's connections.
     ///
     /// # Errors
@@ -150,7 +150,7 @@ impl NodeBuilder {
     /// **Acknowledged commands may be lost.** `confirm` receives a report of what may be lost, and
     /// nothing is changed unless it returns `true`. Afterwards, start this node, start the other
     /// survivors with empty data directories, and [add](Node::add_node) new nodes. The new cluster
-    /// serves once most of the survivors have joined.
+    /// serves once most of the survivors have started.
     ///
     /// # Errors
     ///

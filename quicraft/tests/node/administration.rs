@@ -10,7 +10,7 @@ use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
 use quicraft::manager::recovery::{DataLoss, RecoveryReport};
 use quicraft::manager::zones::Zone;
-use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection, NodeRecord};
+use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection, NodeRecord, NodeStanding};
 use quicraft::testing::TestCluster;
 use quicraft::transport::{LinkState, NodeId, RestoreState};
 use tokio::time::{Instant, timeout};
@@ -165,9 +165,8 @@ async fn backup_is_restored_as_a_new_cluster() {
     new.shutdown().await.unwrap();
 }
 
-/// Returns a cluster of three members, of which only node 1 is running, on a restored backup.
-async fn restored_node_alone() -> TestCluster {
-    let mut cluster = cluster(3).await;
+/// Backs up a cluster of three members, and leaves only node 1 running, on the restored backup.
+async fn restored_node_alone(mut cluster: TestCluster) -> TestCluster {
     let backup = cluster.directory(1).with_extension("backup");
     increment(cluster.node(1), "a").await;
     cluster.node(1).backup(&backup).await.unwrap();
@@ -182,14 +181,14 @@ async fn restored_node_alone() -> TestCluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_node_serves_once_most_members_have_joined() {
-    let mut cluster = restored_node_alone().await;
+    let mut cluster = restored_node_alone(cluster(3).await).await;
     let node = cluster.node(1);
     let shard = crate::shard(node, "a");
     let stored = shard.read_local(0, |counters| counters.0.get("a").copied());
     assert_eq!(stored.await.unwrap().0, Some(1));
     let shard = shard.with_timeout(Duration::from_secs(2));
     let (proposed, read) = tokio::join!(shard.propose("a".to_owned()), shard.read(|_| ()));
-    let reason = "serves once most members have joined";
+    let reason = "waits for most members to join";
     for error in [proposed.unwrap_err(), read.unwrap_err()] {
         assert_error(&error, ErrorKind::Unavailable, reason);
     }
@@ -205,10 +204,33 @@ async fn restored_node_serves_once_most_members_have_joined() {
     }
 }
 
+/// No node runs the undeclared shards, so node 2 cannot finish joining until they are retired. They sort
+/// first, and are more than a change handles concurrently.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_shards_accept_writes_while_others_cannot_be_copied() {
+    let both = |node| counters(node).shards::<Counters>("archive", 33);
+    let mut cluster = restored_node_alone(TestCluster::start(3, both).await.unwrap()).await;
+    cluster.reconfigure(counters);
+    for id in 1..=2 {
+        cluster.restart(id).await.unwrap();
+    }
+
+    let node = cluster.node(1);
+    for shard in node.shards::<Counters>("counters").unwrap().iter() {
+        let shard = shard.with_timeout(PATIENCE);
+        assert_eq!(shard.propose(shard.name().to_string()).await.unwrap(), 1);
+    }
+    let state = node.manager().cluster_state().unwrap();
+    assert_eq!(state.standing(2), Some(NodeStanding::Joining));
+    for id in 1..=2 {
+        cluster.kill(id).await.unwrap();
+    }
+}
+
 /// A node that is added later is not waited for, even after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_node_serves_once_its_absent_members_are_removed() {
-    let mut cluster = restored_node_alone().await;
+    let mut cluster = restored_node_alone(cluster(3).await).await;
     for id in 2..=3 {
         cluster.node(1).remove_node(id).await.unwrap();
     }

@@ -1,11 +1,13 @@
-//! Keeps a restored or recovered node from serving until most members of its new cluster have joined.
+//! Keeps a restored or recovered node from serving while it has the only copy of its new cluster.
 //!
 //! The node begins as the only voter of all groups. It would acknowledge writes that no other disk has,
 //! and it cannot know whether its members still run the original cluster. Only the meta group serves
 //! meanwhile, so that members can join, and so that an operator can remove those that never will.
 //!
 //! Reads resume as soon as most members have registered. They have then left the original cluster, and
-//! a joining replica may need a read point to catch up. Writes resume once they hold the data.
+//! a joining replica may need a read point to catch up. From then on, a group accepts writes as soon as
+//! it has a second voter, so a group that cannot be copied holds up no other group. A group that has
+//! only one voter waits until most members have joined.
 //!
 //! The end of the wait is stored, because nodes that are added later also begin as joining voters.
 

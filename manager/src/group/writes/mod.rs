@@ -74,6 +74,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
     }
 
+    /// Fails if the cluster may not acknowledge a write yet. After a restore, a group that has a second
+    /// voter is no longer the only copy, so it does not wait for the other groups.
+    fn check_cluster(&self) -> Result<(), MemberError> {
+        let origin = &self.raft.origin;
+        match origin.check_cluster_as_leader(Access::Writes) {
+            Err(_) if self.raft.other_voters().next().is_some() => {
+                origin.check_cluster_as_leader(Access::Reads)
+            }
+            result => result,
+        }
+    }
+
     /// Works like [`ProposeHere::propose`], for commands that the caller owns.
     pub(super) async fn write(
         self: &Arc<Self>,
@@ -81,7 +93,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     ) -> Result<Vec<Outcome<Written<C>>>, MemberError> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
-        self.raft.origin.check_cluster_as_leader(Access::Writes)?;
+        self.check_cluster()?;
         // Refuse writes on an outvoted replica, because the response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the others, so it does not serve";

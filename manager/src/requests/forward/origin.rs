@@ -70,8 +70,8 @@ impl Withheld {
 }
 
 /// The reason why a node that [awaits its members](Concerns::await_members) does not serve.
-pub(crate) const AWAITS_MEMBERS: &str = "it has the only copy of a restored or recovered cluster, and \
-    serves once most members have joined it; see docs/runbook/not-ready.md";
+pub(crate) const AWAITS_MEMBERS: &str = "it has been restored or recovered as a new cluster, and \
+    waits for most members to join it; see docs/runbook/not-ready.md";
 
 impl Concerns {
     pub(crate) fn set(&self, reasons: Vec<Reason>) {

@@ -266,12 +266,14 @@ impl<'a> Change<'a> {
         chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
     ) -> Result<(), ClusterError> {
         let state = self.cluster.meta.state();
-        let groups = state
+        let mut groups: Vec<_> = state
             .groups
             .iter()
             .filter(|(name, group)| chosen(name, group))
             .map(|(name, _)| name.clone())
             .collect();
+        // A group that no node runs keeps its slot until the deadline, so the others go first.
+        groups.sort_by_cached_key(|name| self.cluster.progress.is_unused(&state, name));
         drop(state);
         self.drive_groups(target, groups).await
     }
