@@ -12,7 +12,6 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quicraft_manager::{GroupName, MetaState};
 use quicraft_transport::internal::task::spawn_blocking;
 use quicraft_transport::internal::{Codec as _, RaftCodec};
 use quicraft_transport::link::{CallLane, Request};
@@ -172,22 +171,6 @@ impl OlderNodes<'_> {
         let reply = peer.call(CallLane::Call, request, deadline).await.ok()?;
         Some((node, RaftCodec::decode(&reply).ok()?))
     }
-}
-
-/// Returns the holders of `shard` that vote. The source of a move is recorded as a learner, but votes until
-/// its successor has the data.
-pub(super) fn voting_holders(cluster: &MetaState, shard: &GroupName) -> Vec<u64> {
-    let Some(record) = cluster.groups.get(shard) else {
-        return Vec::new();
-    };
-    let mut voters = record.voters.iter();
-    let is_moving = voters.any(|&node| cluster.is_arriving(shard, node));
-    cluster
-        .holders(shard)
-        .filter(|&node| {
-            record.voters.contains(&node) || is_moving && !cluster.is_read_replica(node)
-        })
-        .collect()
 }
 
 fn encoded(message: &impl Serialize) -> Option<Bytes> {

@@ -131,6 +131,13 @@ impl MetaState {
             .filter(|&node| !self.is_arriving(group, node))
     }
 
+    /// Returns the [holders](Self::holders) of `group` that vote.
+    #[doc(hidden)]
+    pub fn voting_holders<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = u64> + 'a {
+        self.recorded_voters(group)
+            .filter(|&node| !self.is_arriving(group, node))
+    }
+
     /// Returns whether `node` is still receiving the data of `group` in a move.
     #[doc(hidden)]
     pub fn is_arriving(&self, group: &GroupName, node: u64) -> bool {

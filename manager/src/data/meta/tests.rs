@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::replication::{MoveStep, ReplicationCommand};
 use super::*;
 use crate::GroupName;
 
@@ -383,4 +384,38 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn voting_holders_follow_a_move_and_leave_out_learners() {
+    let mut state = founded();
+    let orders = name("orders/0");
+    let take = |state: &mut MetaState, step| {
+        let steps = ReplicationCommand::Steps(vec![(orders.clone(), step)]);
+        state.apply(&MetaCommand::Replication(steps)).unwrap();
+        state.voting_holders(&orders).collect::<Vec<_>>()
+    };
+    let join_as_learner = |id| MetaCommand::Join {
+        record: node(id),
+        groups: GroupSelection::All,
+        role: GroupRole::Learner,
+    };
+    for command in [
+        group_founded("orders/0", state.groups[&orders].id),
+        join_as_learner(4),
+        join_as_learner(5),
+        MetaCommand::Joined { node: 4 },
+        MetaCommand::Replication(ReplicationCommand::Pause(false)),
+    ] {
+        state.apply(&command).unwrap();
+    }
+
+    let begin = MoveStep::Begin {
+        voters: [1, 2, 3].into(),
+        from: Some(1),
+        to: Some(4),
+    };
+    assert_eq!(take(&mut state, begin), [1, 2, 3]);
+    let advance = MoveStep::Advance(state.replica_move(&orders).unwrap());
+    assert_eq!(take(&mut state, advance), [2, 3, 4]);
 }
