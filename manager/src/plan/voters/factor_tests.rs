@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{Inputs, place, plan};
+use crate::data::meta::named::{Attempt, NAMED_SINCE, NamedCommand};
 use crate::data::operations::{Intent, Operation, Stage};
 use crate::data::replication::{MoveStep, ReplicaMove, ReplicationCommand};
 use crate::data::zones::{ZoneCommand, ZonePolicy};
@@ -57,6 +58,26 @@ fn add_family(meta: &Meta, family: &str, shards: u32, nodes: u64) {
         apply(meta, MetaCommand::CreateGroup(group));
         let id = meta.state().groups[&name].id;
         apply(meta, MetaCommand::GroupFounded { group: name, id });
+    }
+}
+
+/// Adds a named shard with three replicas on nodes 1 to 3.
+fn add_named_shard(meta: &Meta, set: &str) {
+    apply(meta, MetaCommand::Protocol(NAMED_SINCE));
+    set_factor(meta, set, 3);
+    let number = meta.state().named.last_number() + 1;
+    let group = NewGroup::new(GroupName::single(set).unwrap(), [1, 2, 3]);
+    let attempt = Attempt {
+        creator: 1,
+        token: number.into(),
+    };
+    let name = "acme".to_owned();
+    for command in [
+        NamedCommand::Begin { group, attempt },
+        NamedCommand::Founded { number },
+        NamedCommand::Publish { number, name },
+    ] {
+        apply(meta, MetaCommand::Named(command));
     }
 }
 
@@ -321,6 +342,32 @@ fn small_families_do_not_pile_up_on_the_same_nodes() {
     let meta = cluster(3, 6, 1);
     for family in ["a", "b", "c"] {
         add_family(&meta, family, 1, 3);
+    }
+    assert_eq!((rebalance(&meta), loads(&meta)), (6, vec![2; 6]));
+}
+
+#[test]
+fn named_shards_are_evened_out_without_moving_a_numbered_shard() {
+    let meta = cluster(3, 6, 1);
+    add_named_shard(&meta, "tenants");
+    assert_eq!(rebalance(&meta), 3);
+    let state = meta.state();
+    let voters: Vec<_> = shards(&state).cloned().collect();
+    assert_eq!(voters, [[1, 2, 3], [4, 5, 6]].map(BTreeSet::from));
+
+    // Next to `orders`, a new numbered shard would make one of the two move.
+    set_factor(&meta, "users", 3);
+    let names = [GroupName::parse("users/0").unwrap()];
+    let placed = place(Inputs::new(&meta.state(), &Table::default()), &names).unwrap();
+    assert_eq!(placed[0].voters, [4, 5, 6].into());
+}
+
+#[test]
+fn named_shards_do_not_move_back_once_the_numbered_ones_are_even() {
+    let meta = cluster(3, 6, 1);
+    add_family(&meta, "users", 1, 3);
+    for set in ["accounts", "carts"] {
+        add_named_shard(&meta, set);
     }
     assert_eq!((rebalance(&meta), loads(&meta)), (6, vec![2; 6]));
 }

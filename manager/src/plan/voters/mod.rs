@@ -94,7 +94,7 @@ pub(crate) fn plan(inputs: Inputs<'_>, limit: usize) -> Vec<Planned> {
     }
     let limit = model.planned.len().saturating_add(limit);
     for balance in [Balance::WithinFamily, Balance::AcrossFamilies] {
-        for family in 0..model.family_count() {
+        for family in model.families() {
             model.even_out(family, balance, limit);
         }
     }

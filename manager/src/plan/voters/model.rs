@@ -54,7 +54,8 @@ impl Change {
 pub(super) struct Load {
     /// The groups of one family.
     pub(super) in_family: usize,
-    /// All groups other than the meta group.
+    /// All groups other than the meta group. For a numbered family, named shards do not count, because
+    /// its replicas would move whenever one of those is created or deleted.
     pub(super) total: usize,
 }
 
@@ -96,6 +97,8 @@ pub(super) struct Node<'a> {
     pub(super) is_eligible: bool,
     /// The number of groups other than the meta group in which the node votes.
     total: usize,
+    /// The number of those groups that are named shards.
+    named: usize,
     /// The number of bytes that the node can still store, if that is known.
     pub(super) room: Option<i64>,
 }
@@ -106,6 +109,7 @@ pub(super) struct Group<'a> {
     pub(super) record: &'a GroupRecord,
     pub(super) kind: Kind<'a>,
     is_meta: bool,
+    is_named: bool,
     /// The position of the group's family, if its replicas are evened out.
     pub(super) family: Option<usize>,
     /// The desired number of voters.
@@ -150,6 +154,8 @@ pub(super) struct Model<'a> {
     pub(super) groups: Vec<Group<'a>>,
     /// The groups in which each node votes, by family and then by node.
     pub(super) held: Vec<Vec<BTreeSet<usize>>>,
+    /// The families that are sets of named shards.
+    named_families: BTreeSet<usize>,
     pub(super) planned: Vec<Planned>,
 }
 
@@ -168,6 +174,7 @@ impl<'a> Model<'a> {
                 is_lost: table.is_lost(id),
                 is_eligible: !is_departing && !table.is_lost(id) && is_eligible(state, id),
                 total: 0,
+                named: 0,
                 room: table.room(id),
             }
         });
@@ -178,6 +185,7 @@ impl<'a> Model<'a> {
             nodes: nodes.collect(),
             groups: Vec::new(),
             held: Vec::new(),
+            named_families: BTreeSet::new(),
             planned: Vec::new(),
         };
 
@@ -216,6 +224,7 @@ impl<'a> Model<'a> {
     ) {
         let state = self.state;
         let is_meta = state.is_meta_group(name);
+        let is_named = state.named.reserves(record.id);
         let is_evened = kind == Kind::Factor && !is_meta;
         // The groups are sorted by name, so each family's groups are adjacent.
         let begins_family = self
@@ -223,6 +232,9 @@ impl<'a> Model<'a> {
             .last()
             .is_none_or(|previous| previous.name.family() != name.family());
         if is_evened && begins_family {
+            if is_named {
+                self.named_families.insert(self.held.len());
+            }
             self.held.push(vec![BTreeSet::new(); self.nodes.len()]);
         }
 
@@ -246,6 +258,7 @@ impl<'a> Model<'a> {
             record,
             kind,
             is_meta,
+            is_named,
             family,
             count,
             voters: Vec::new(),
@@ -309,6 +322,7 @@ impl<'a> Model<'a> {
         }
         if !group.is_meta {
             self.nodes[node].total += 1;
+            self.nodes[node].named += usize::from(group.is_named);
         }
     }
 
@@ -320,14 +334,18 @@ impl<'a> Model<'a> {
             self.held[family][node].remove(&index);
         }
         if !group.is_meta {
-            let total = &mut self.nodes[node].total;
-            *total = total.saturating_sub(1);
+            let node = &mut self.nodes[node];
+            node.total = node.total.saturating_sub(1);
+            node.named = node.named.saturating_sub(usize::from(group.is_named));
         }
     }
 
-    /// Returns the number of families that are evened out.
-    pub(super) fn family_count(&self) -> usize {
-        self.held.len()
+    /// Returns the families that are evened out. The sets of named shards come last, because they make
+    /// up for the others.
+    pub(super) fn families(&self) -> Vec<usize> {
+        let mut families: Vec<_> = (0..self.held.len()).collect();
+        families.sort_by_key(|family| self.named_families.contains(family));
+        families
     }
 
     /// Accounts for the disk space that `change` releases and needs.
@@ -379,9 +397,11 @@ impl<'a> Model<'a> {
 
     /// Returns the number of a node's replicas in `family`, and in all families.
     pub(super) fn load(&self, family: Option<usize>, node: usize) -> Load {
+        let Node { total, named, .. } = self.nodes[node];
+        let is_numbered = family.is_some_and(|family| !self.named_families.contains(&family));
         Load {
             in_family: family.map_or(0, |family| self.held[family][node].len()),
-            total: self.nodes[node].total,
+            total: total.saturating_sub(if is_numbered { named } else { 0 }),
         }
     }
 

@@ -20,7 +20,9 @@ const RECENT_SHARDS: u32 = 64;
 ///
 /// Returns the nodes that are unavailable if a group would have no majority because of them.
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
-    let mut placer = Placer::new(inputs, |_| true);
+    // Leave out named shards as rebalancing does, or it would move another group to make room.
+    let named = &inputs.state.named;
+    let mut placer = Placer::new(inputs, |name| !named.has_set(name.family()));
     names.iter().map(|name| placer.place(name)).collect()
 }
 
