@@ -21,6 +21,9 @@ pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of slow disk syncs by which that time is extended. An election and the first write need
 /// about ten in a row, and a group may move its leader after the failover.
 const SLOW_SYNCS: u32 = 20;
+/// The further syncs for each shard while replicas still have to move. They move in one shard after
+/// another, and may take the leader with them, which interrupts the shard as an election does.
+const SLOW_SYNCS_PER_SHARD: u32 = 10;
 /// For how long every request must then succeed. A single success may be luck, or may precede the
 /// effect of the fault.
 const HOLD: Duration = Duration::from_secs(5);
@@ -42,7 +45,12 @@ pub(super) async fn check(
         LastingFault::Crash(Some(millis)) => Duration::from_millis(millis.into()),
         _ => Duration::ZERO,
     };
-    let slow_syncs = sync * SLOW_SYNCS;
+    let mut slow_syncs = sync * SLOW_SYNCS;
+    if !sync.is_zero() && has_pending_moves(&injector.cluster, &majority) {
+        let groups = &injector.cluster.plan().groups;
+        let shards = u32::try_from(groups.len()).unwrap_or(u32::MAX);
+        slow_syncs += sync * SLOW_SYNCS_PER_SHARD * shards;
+    }
     let began = Instant::now();
     let mut serves_since = None;
     loop {
@@ -51,6 +59,7 @@ pub(super) async fn check(
         let requests = request_everywhere(&injector.cluster, &majority, clients, sync);
         let mut problems = observing(injector, observer, requests).await;
         problems.extend(unready_nodes(&injector.cluster, &majority));
+        trace.record(format_args!("the majority's problems: {problems:?}"));
         if problems.is_empty() {
             let since = *serves_since.get_or_insert(round);
             if since.elapsed() >= HOLD {
@@ -74,6 +83,14 @@ pub(super) async fn check(
         }
         observing(injector, observer, sleep(ROUND_INTERVAL)).await;
     }
+}
+
+/// Returns whether a healthy node knows of replicas that still have to move.
+fn has_pending_moves(cluster: &Cluster, majority: &Majority) -> bool {
+    let nodes = majority.nodes.iter().filter_map(|&id| cluster.running(id));
+    nodes
+        .filter_map(|node| node.manager.rebalancing().ok())
+        .any(|rebalancing| !rebalancing.is_done())
 }
 
 /// Observes the cluster until `work` is done. No operator repairs anything in the meantime.
