@@ -11,6 +11,9 @@ use crate::cluster::Damage;
 use crate::disk::FileDamage;
 use crate::simulation::schedule::Step;
 
+/// The time before which a fault is usually the first damage of its run.
+const EARLY: Duration = Duration::from_secs(8);
+
 const LOSSES: [Damage; 14] = [
     Damage::Files(FileDamage::AllDeleted),
     Damage::Files(FileDamage::NewestDeleted),
@@ -32,7 +35,7 @@ impl Generator {
     pub(super) fn lose_data(&mut self) {
         let (node, kind) = (self.node(), self.rng.random_range(0..LOSSES.len()));
         // A node opens a group that was taken over before it knows that it has lost its disk.
-        let is_wiped = self.is_taken_over && self.rng.random();
+        let is_wiped = self.is_taken_over && (self.now < EARLY || self.rng.random());
         self.damage(
             node,
             if is_wiped {
@@ -43,10 +46,12 @@ impl Generator {
         );
     }
 
-    /// Backs a node up, lets it run for a while, and restores it. Later in a run, the node may instead
+    /// Backs a node up, lets it run for a while, and restores it. Early in a run, the node may instead
     /// return to one of the copies that are taken while it runs.
     pub(super) fn restore(&mut self) {
-        if self.now > 2 * AGE_INTERVAL && self.rng.random() {
+        if self.now < EARLY && self.rng.random() {
+            // Peers recognise a copy only if they have stayed connected to the node since it was taken.
+            self.now += AGE_INTERVAL * 5 / 2;
             let node = self.node();
             return self.damage(node, Damage::RolledBack);
         }
