@@ -1,7 +1,7 @@
 //! Clients that set timers under request IDs and wait for them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -59,6 +59,8 @@ struct Client {
     timers: Arc<Mutex<BTreeMap<u64, bool>>>,
     /// When the latest timer was acknowledged.
     last_set: Arc<Mutex<Instant>>,
+    /// When the faults and all other writes had ended.
+    calm_since: Arc<OnceLock<Instant>>,
 }
 
 impl TimerClients {
@@ -78,6 +80,7 @@ impl TimerClients {
                 compares_commands: !cluster.plan().features.has_old_protocol,
                 timers: Arc::default(),
                 last_set: Arc::new(Mutex::new(Instant::now())),
+                calm_since: Arc::default(),
             };
             let running = client
                 .clone()
@@ -103,7 +106,7 @@ impl TimerClients {
         self.stop.send_replace(true);
         let finish = |(client, task): (Client, JoinHandle<Waiters>)| async move {
             let mut waiters = task.await.unwrap_or_else(|error| panic!("{error}"));
-            let stopped = Instant::now();
+            let stopped = *client.calm_since.get_or_init(Instant::now);
             // A full table of request IDs may refuse a timer until long after the clients stopped.
             let deadline = || stopped.max(*lock(&client.last_set)) + LONG + LATE_MAX;
             while !waiters.is_empty() && Instant::now() < deadline() {
@@ -239,7 +242,15 @@ impl Client {
                 _ => Ok(shard.wait_for_answer(Query::Fired(number)).await?.is_some()),
             }
         };
+        let began = Instant::now();
         let is_seen = self.persist(&mut rng, wait).await;
+        // Any later entry would fire a timer that its leader has forgotten, so check the time too.
+        if let Some(&calm_since) = self.calm_since.get()
+            && let Some(late) = began.max(calm_since).elapsed().checked_sub(delay)
+            && late > LATE_MAX
+        {
+            self.violate(format!("timer {number} has fired at least {late:?} late"));
+        }
         lock(&self.timers).insert(number, is_seen);
     }
 
