@@ -200,7 +200,7 @@ fuzz: ## Fuzz each target for FUZZ_SECONDS (default 60; needs cargo-fuzz and nig
 sabotage: ## Break one guarantee at a time, and check that a test catches each.
 	tests/sabotage/run
 
-planted: ## Plant one bug at a time, and check that the nemesis finds each within SEEDS (default 300).
+planted: ## Plant one bug at a time, and check that the nemesis finds each.
 	tests/sabotage/run tests/nemesis/planted
 
 mutants: ## Run mutation tests (e.g. PARTS="frame connection_state"; needs cargo-mutants).
