@@ -120,7 +120,7 @@ async fn limits_hold_at_the_limit_and_one_past_it() {
 #[tokio::test]
 async fn a_node_that_is_ready_serves_every_key() {
     let front = Front::start(&[], 30_000).await;
-    while front.get("/readyz").await.status() != StatusCode::OK {}
+    front.ready().await;
     for group in 0..GROUPS {
         let mut keys = (0..).map(|number: u64| number.to_string());
         let key = keys.find(|key| group_of(key.as_bytes(), GROUPS) == group);
@@ -140,7 +140,7 @@ async fn status_and_health_reflect_the_nodes_state() {
         Some(GROUPS)
     );
 
-    assert_eq!(front.get("/readyz").await.status(), StatusCode::OK);
+    front.ready().await;
 
     let before = json(front.get("/status").await).await;
     assert_eq!(

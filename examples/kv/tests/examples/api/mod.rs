@@ -153,6 +153,13 @@ impl Front {
         formed.await.unwrap();
     }
 
+    /// Waits until `/readyz` succeeds. The cluster can form a moment earlier, while the meta group
+    /// still applies its first entries.
+    async fn ready(&self) {
+        let ready = async { while !self.get("/readyz").await.status().is_success() {} };
+        tokio::time::timeout(LONG, ready).await.unwrap();
+    }
+
     async fn with_leaders(self) -> Self {
         self.formed().await;
         for group in self.host.groups().values() {
