@@ -310,7 +310,7 @@ pub enum ClusterError {
     /// No group was created, because one of them would have had no majority.
     #[error(
         "the new groups would have no majority, because the nodes {nodes:?} are unavailable; start \
-         or remove those nodes first"
+         or remove those nodes first, or wait until they have joined"
     )]
     NoMajority {
         /// The IDs of the unavailable nodes.

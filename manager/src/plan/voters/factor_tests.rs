@@ -363,6 +363,30 @@ fn named_shards_are_evened_out_without_moving_a_numbered_shard() {
 }
 
 #[test]
+fn new_group_waits_for_the_joining_nodes_that_its_majority_needs() {
+    let meta = cluster(1, 1, 1);
+    let names = [GroupName::parse("users/0").unwrap()];
+    set_factor(&meta, "users", 3);
+    let voters = || {
+        let placed = place(Inputs::new(&meta.state(), &Table::default()), &names);
+        placed.map(|groups| groups[0].voters.clone())
+    };
+    assert_eq!(voters(), Ok([1].into()));
+
+    for node in [2, 3] {
+        let join = MetaCommand::Join {
+            record: record(node),
+            groups: GroupSelection::All,
+            role: GroupRole::Voter,
+        };
+        apply(&meta, join);
+    }
+    assert_eq!(voters(), Err(vec![2, 3]));
+    apply(&meta, MetaCommand::Joined { node: 2 });
+    assert_eq!(voters(), Ok([1, 2].into()));
+}
+
+#[test]
 fn named_shards_do_not_move_back_once_the_numbered_ones_are_even() {
     let meta = cluster(3, 6, 1);
     add_family(&meta, "users", 1, 3);

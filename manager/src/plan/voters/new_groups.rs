@@ -6,7 +6,7 @@ use quicraft_transport::GroupId;
 
 use super::Inputs;
 use super::model::{Load, Model};
-use crate::data::meta::{MetaState, NUMBERS_END};
+use crate::data::meta::{MetaState, NUMBERS_END, NodeStanding};
 use crate::observation::peers::Disk;
 use crate::plan::rank::Rank;
 use crate::{GroupName, NewGroup};
@@ -18,7 +18,8 @@ const RECENT_SHARDS: u32 = 64;
 /// fit, in different zones and lightly loaded, in that order of priority. Any other group goes to
 /// all members. The read replicas are learners of every group, whether they are up or not.
 ///
-/// Returns the nodes that are unavailable if a group would have no majority because of them.
+/// Returns the nodes that are unavailable or still joining if a group would have no majority because
+/// of them.
 pub(crate) fn place(inputs: Inputs<'_>, names: &[GroupName]) -> Result<Vec<NewGroup>, Vec<u64>> {
     // Leave out named shards as rebalancing does, or it would move another group to make room.
     let named = &inputs.state.named;
@@ -96,6 +97,7 @@ impl<'a> Placer<'a> {
 
     fn place(&mut self, name: &GroupName) -> Result<NewGroup, Vec<u64>> {
         let voters = self.choose_voters(name);
+        self.check_joining(name, &voters)?;
         let ids = voters.iter().map(|&voter| self.id(voter));
         // The group has no ID yet, so use one that no replica has.
         let can_commit = self
@@ -127,6 +129,29 @@ impl<'a> Placer<'a> {
             }
             _ => Err(ids.filter(|&id| !self.is_available(id)).collect()),
         }
+    }
+
+    /// Fails with the joining nodes if the group needs one of them, because a group with a factor
+    /// gets no joining voter. It would otherwise acknowledge writes that only a minority of its
+    /// replicas has, although the older groups already have a majority.
+    fn check_joining(&self, name: &GroupName, voters: &[usize]) -> Result<(), Vec<u64>> {
+        let Some(factor) = self.state.replication_factor(name) else {
+            return Ok(());
+        };
+        let joining: Vec<_> = self
+            .model
+            .nodes
+            .iter()
+            .map(|node| node.id)
+            .filter(|&id| self.state.standing(id) == Some(NodeStanding::Joining))
+            .filter(|&id| !self.state.is_vacating(id) && !self.learners.contains(&id))
+            .collect();
+        let replicas = factor.min(voters.len() + joining.len());
+        let is_minority = !joining.is_empty() && 2 * voters.len() <= replicas;
+        if is_minority || self.founder.is_some_and(|id| joining.contains(&id)) {
+            return Err(joining);
+        }
+        Ok(())
     }
 
     fn choose_voters(&mut self, name: &GroupName) -> Vec<usize> {
