@@ -10,7 +10,7 @@ use openraft::{Config, RaftTypeConfig, ReadPolicy};
 
 use super::leases::Leases;
 use super::{LocalRaft, errors};
-use crate::requests::forward::{Access, MemberError};
+use crate::requests::forward::MemberError;
 
 /// Serves the leader's part of a linearizable read.
 pub(super) struct Reader<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
-        self.raft.origin.check_cluster_as_leader(Access::Reads)?;
+        self.raft.origin.check_read_as_leader()?;
         if policy == ReadPolicy::LeaseRead && self.leases.is_granted(&self.raft) {
             let point = self.ask_raft(ReadPolicy::LeaseRead).await?;
             // Check again, because the lease may rest on an acknowledgement that arrived after the

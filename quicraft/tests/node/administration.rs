@@ -204,6 +204,40 @@ async fn restored_node_serves_once_most_members_have_joined() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_node_creates_and_deletes_no_shard_while_it_has_the_only_copy() {
+    let declare = |node| {
+        counters(node)
+            .named_shards::<Counters>("rooms")
+            .replicas("rooms", 3)
+    };
+    let cluster = TestCluster::start(3, declare).await.unwrap();
+    let rooms = cluster.node(1).named_shards::<Counters>("rooms").unwrap();
+    rooms.with_timeout(PATIENCE).create("old").await.unwrap();
+
+    let mut cluster = restored_node_alone(cluster).await;
+    let rooms = cluster.node(1).named_shards::<Counters>("rooms").unwrap();
+    let rooms = rooms.with_timeout(PATIENCE);
+    assert!(rooms.get("old").await.unwrap().is_some());
+    let impatient = rooms.clone().with_timeout(Duration::from_secs(3));
+    let (created, deleted) = tokio::join!(impatient.create("new"), impatient.delete("old"));
+    for error in [created.map(drop).unwrap_err(), deleted.unwrap_err()] {
+        assert_error(
+            &error,
+            ErrorKind::Unavailable,
+            "waits for most members to join",
+        );
+    }
+
+    let (created, restarted) = tokio::join!(rooms.create("new"), cluster.restart(2));
+    restarted.unwrap();
+    assert_eq!(created.unwrap().replicas(), [1, 2]);
+    assert!(rooms.delete("old").await.unwrap());
+    for id in 1..=2 {
+        cluster.kill(id).await.unwrap();
+    }
+}
+
 /// No node runs the undeclared shards, so node 2 cannot finish joining until they are retired. They sort
 /// first, and are more than a change handles concurrently.
 #[tokio::test(flavor = "multi_thread")]

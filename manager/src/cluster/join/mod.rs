@@ -22,6 +22,7 @@ use quicraft_transport::close::CloseCode;
 use quicraft_transport::internal::chance;
 
 use self::identity::{Disk, Verdict, decide};
+pub(super) use self::only_copy::await_second_copy;
 use super::records::journal::last_recovery;
 use super::{Cluster, MetaGroup};
 use crate::StartGroupError;

@@ -6,18 +6,22 @@
 //!
 //! Reads resume as soon as most members have registered. They have then left the original cluster, and
 //! a joining replica may need a read point to catch up. From then on, a group accepts writes as soon as
-//! it has a second voter, so a group that cannot be copied holds up no other group. A group that has
+//! it has a second voter, so it does not wait for groups that no node declares. A group that has
 //! only one voter waits until most members have joined.
 //!
 //! The end of the wait is stored, because nodes that are added later also begin as joining voters.
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use crate::cluster::Cluster;
 use crate::cluster::records::files::keep;
 use crate::cluster::records::journal::Journal;
+use crate::data::config::RETRY_MAX;
 use crate::data::meta::{MetaState, NodeStanding};
-use crate::requests::forward::Access;
+use crate::requests::forward::{AWAITS_MEMBERS, Access};
+use crate::{ClusterError, RequestError};
 
 /// Makes this node's groups refuse requests, unless its members have joined since the operation that
 /// `journal` records. This must be called before any group is opened.
@@ -26,6 +30,32 @@ pub(super) fn await_members(cluster: &Arc<Cluster>, journal: Journal) {
         cluster.local.concerns.await_members(&cluster.meta_name);
         cluster.spawn(serve_once_joined(Arc::clone(cluster), journal));
     }
+}
+
+/// Waits until the meta group may store a change on behalf of a client, such as a new or a deleted
+/// shard. The rule is the same as for a write to any other group.
+pub(in crate::cluster) async fn await_second_copy(
+    cluster: &Cluster,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let started = Instant::now();
+    let local = &cluster.local;
+    let has_second_voter = || {
+        let meta = local.operations(&cluster.meta_name);
+        meta.is_ok_and(|meta| meta.status().voters.len() > 1)
+    };
+    while !local.concerns.serves_writes(has_second_voter) {
+        if Instant::now() + RETRY_MAX >= deadline {
+            return Err(ClusterError::Meta(RequestError::NoLeader {
+                group: cluster.meta_name.clone(),
+                leader: None,
+                waited: started.elapsed(),
+                last: AWAITS_MEMBERS.to_owned(),
+            }));
+        }
+        cluster.pause().await;
+    }
+    Ok(())
 }
 
 async fn serve_once_joined(cluster: Arc<Cluster>, mut journal: Journal) {

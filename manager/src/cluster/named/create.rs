@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::cluster::evidence::check_creation;
+use crate::cluster::join::await_second_copy;
 use crate::cluster::settings::factors;
 use crate::data::config::RETRY_MAX;
 use crate::data::meta::named::{Attempt, NAMED_SINCE, NamedCommand, check_name, named_number};
@@ -125,7 +126,10 @@ enum Setback {
          `quicraft upgrade activate`"
     )]
     OldProtocol,
-    #[error("it would have no majority without the nodes {0:?}; start or remove those nodes")]
+    #[error(
+        "it would have no majority without the nodes {0:?}; start or remove those nodes, or wait until \
+         they have joined"
+    )]
     NoMajority(Vec<u64>),
     #[error("a change to the cluster has interrupted it; try again")]
     Outdated,
@@ -188,6 +192,7 @@ impl Creator {
         if let Some(existing) = self.outcome(None) {
             return Ok(existing);
         }
+        await_second_copy(cluster, self.deadline).await?;
         let Ok(_permit) = timeout_at(self.deadline, cluster.attempts.permits.acquire()).await
         else {
             return Err(self.not_created(Setback::Busy));

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::join::await_second_copy;
 use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, MetaGroup};
 use crate::data::config::STEP_TIMEOUT;
@@ -38,6 +39,7 @@ pub(crate) fn delete<'a>(
         }
         drop(state);
 
+        await_second_copy(cluster, deadline).await?;
         let remove = MetaCommand::RemoveGroup {
             group: group.clone(),
             id: record.id,

@@ -35,7 +35,7 @@ use self::queue::{Batch, WriteQueue};
 use super::{LocalRaft, errors};
 use crate::observation::clock::{ClockReading, ClusterClock, Stamping};
 use crate::requests::forward::{
-    Access, Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
+    Awaited, MemberError, Outcome, ProposeHere, Replying, Response, Submission, Written,
 };
 
 pub(crate) use self::cycle::Cycles;
@@ -74,18 +74,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
         }
     }
 
-    /// Fails if the cluster may not acknowledge a write yet. After a restore, a group that has a second
-    /// voter is no longer the only copy, so it does not wait for the other groups.
-    fn check_cluster(&self) -> Result<(), MemberError> {
-        let origin = &self.raft.origin;
-        match origin.check_cluster_as_leader(Access::Writes) {
-            Err(_) if self.raft.other_voters().next().is_some() => {
-                origin.check_cluster_as_leader(Access::Reads)
-            }
-            result => result,
-        }
-    }
-
     /// Works like [`ProposeHere::propose`], for commands that the caller owns.
     pub(super) async fn write(
         self: &Arc<Self>,
@@ -93,7 +81,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
     ) -> Result<Vec<Outcome<Written<C>>>, MemberError> {
         self.raft.timers.record_request();
         self.raft.timers.check_quorum()?;
-        self.check_cluster()?;
+        let has_second_voter = || self.raft.other_voters().next().is_some();
+        self.raft.origin.check_write_as_leader(has_second_voter)?;
         // Refuse writes on an outvoted replica, because the response would come from a wrong state.
         if self.raft.origin.is_outvoted() {
             let text = "its replica differs from the others, so it does not serve";

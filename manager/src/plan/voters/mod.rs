@@ -6,7 +6,8 @@
 //! 1. It replaces departing voters, and adds missing ones.
 //! 2. It removes surplus voters, spreads the voters across zones, and relieves low disks.
 //! 3. It moves replicas from the fullest node to the emptiest, within each family of groups.
-//! 4. It evens out the totals, so that many small families do not all sit on the same nodes.
+//! 4. It evens out the totals, so that many small families do not all sit on the same nodes. For a
+//!    numbered family, the totals leave out named shards.
 //!
 //! Only a group with a factor takes part in the last two passes. Every change lowers the imbalance,
 //! and none but a repair makes a group's spread across zones worse. Planning therefore ends, and a

@@ -101,6 +101,12 @@ impl Concerns {
         self.withheld.flag(access).load(Ordering::Acquire)
     }
 
+    /// Returns whether a group may acknowledge writes. A group with a second voter is no longer the
+    /// only copy, so it waits only as long as reads do.
+    pub(crate) fn serves_writes(&self, has_second_voter: impl FnOnce() -> bool) -> bool {
+        !self.withholds(Access::Writes) || (!self.withholds(Access::Reads) && has_second_voter())
+    }
+
     fn text(&self) -> String {
         let reasons: Vec<_> = lock(&self.reasons).iter().map(Reason::to_string).collect();
         reasons.join("; and ")
@@ -281,14 +287,25 @@ impl Origin {
         Ok(())
     }
 
-    /// Works like [`Origin::check_cluster`], for a request that has reached this node as the leader.
-    /// It also fails while the node awaits its members. The caller retries, because they join soon.
-    pub(crate) fn check_cluster_as_leader(&self, access: Access) -> Result<(), MemberError> {
+    /// Works like [`Origin::check_cluster`], for a read that has reached this node as the leader. It
+    /// also fails while the node awaits its members. The caller retries, because they join soon.
+    pub(crate) fn check_read_as_leader(&self) -> Result<(), MemberError> {
+        self.check_as_leader(!self.concerns.withholds(Access::Reads))
+    }
+
+    /// Works like [`Origin::check_read_as_leader`], for a write.
+    pub(crate) fn check_write_as_leader(
+        &self,
+        has_second_voter: impl FnOnce() -> bool,
+    ) -> Result<(), MemberError> {
+        self.check_as_leader(self.concerns.serves_writes(has_second_voter))
+    }
+
+    fn check_as_leader(&self, is_served: bool) -> Result<(), MemberError> {
         let text = "most of its members belong to another cluster";
         self.check_cluster()
             .map_err(|_| MemberError::NotNow(text.to_owned()))?;
-        if self.concerns.withholds(access) && self.concerns.withheld.meta.get() != Some(&self.name)
-        {
+        if !is_served && self.concerns.withheld.meta.get() != Some(&self.name) {
             return Err(MemberError::NotNow(AWAITS_MEMBERS.to_owned()));
         }
         Ok(())
