@@ -94,7 +94,7 @@ pub(crate) async fn load(session: &Session, sort: Option<LoadColumn>) -> Result<
     let rows = groups.iter().map(|group| {
         [
             match &group.shard_name {
-                Some(name) => format!("{} {name:?}", group.name),
+                Some(name) => format!("{} {}", group.name, crate::named::quoted(name)),
                 None => group.name.to_string(),
             },
             list(group.leader),
