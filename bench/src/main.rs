@@ -7,6 +7,7 @@ mod bulk;
 mod child;
 mod cluster;
 mod etcd;
+mod features;
 mod groups;
 mod handshake_flood;
 mod heartbeats;
@@ -19,6 +20,7 @@ mod report;
 mod resources;
 mod rpc;
 mod scale;
+mod site;
 mod snapshot_memory;
 mod stores;
 mod suite;
@@ -66,6 +68,8 @@ enum Command {
     Groups(groups::Options),
     /// Compare the write throughput of a `Node` with the same state machine on the manager.
     Throughput(throughput::Options),
+    /// Time the features of a `Node`, each next to its floor.
+    Features(features::Options),
     /// Measure the memory that a `Node` needs to snapshot a large state and send it to a new node.
     LargeState(large_state::Options),
     /// Compare three-node write throughput over Quicraft, gRPC and function calls.
@@ -118,6 +122,7 @@ async fn run(command: Command, json: bool) -> Result<(), Failure> {
         Command::Etcd(options) => etcd::run(options).await,
         Command::Groups(options) => groups::run(options).await,
         Command::Throughput(options) => throughput::run(options).await,
+        Command::Features(options) => features::run(options).await,
         Command::LargeState(options) => large_state::run(options).await,
         Command::Cluster(options) => cluster::run(options).await,
         Command::Rpc(options) => rpc::run(options).await,

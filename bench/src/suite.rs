@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
 /// published figures take about 13 minutes on two idle cores.
-pub(crate) const PLAN: [(&str, &str, &str); 12] = [
+pub(crate) const PLAN: [(&str, &str, &str); 13] = [
     (
         "etcd",
         "--groups 1,16,256 --clients 64,256 --seconds 3 --rounds 5",
@@ -36,6 +36,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 12] = [
         "--seconds 0.5 --rounds 8",
         "--seconds 0.05 --rounds 2",
     ),
+    ("features", "--rounds 3", "--small --rounds 1"),
     ("large-state", "--mib 1024", "--mib 16"),
     (
         "cluster",

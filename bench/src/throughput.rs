@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,14 +22,13 @@ use quicraft::transport::internal::LargeValue;
 use quicraft::transport::openraft_010::RaftTiming;
 use quicraft::transport::{Incarnation, Transport, TransportConfig};
 use quicraft::{Node, Shards, StateMachine};
-use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::Failure;
 use crate::load::{self, Timing};
 use crate::report::{Report, Samples, Table};
+use crate::site::{Site, stop_quickly};
 
 /// Options of the `throughput` benchmark.
 #[derive(Debug, clap::Args)]
@@ -89,37 +87,6 @@ impl State for Counters {
     }
 }
 
-/// All nodes stop together, so there is no point in transferring leadership.
-const fn stop_quickly(config: &mut RaftManagerConfig) {
-    config.drain_timeout = Duration::ZERO;
-}
-
-/// The addresses, certificates and directory of a cluster.
-struct Site {
-    members: Vec<(u64, String)>,
-    authority: Authority,
-    directory: TempDir,
-}
-
-impl Site {
-    fn new() -> Outcome<Self> {
-        let sockets = [1, 2, 3].map(|id| (id, UdpSocket::bind("127.0.0.1:0")));
-        let address = |(id, socket): (u64, io::Result<UdpSocket>)| -> Outcome<_> {
-            Ok((id, socket?.local_addr()?.to_string()))
-        };
-        Ok(Self {
-            members: sockets.into_iter().map(address).collect::<Outcome<_>>()?,
-            authority: Authority::new(ClusterName::new("bench.test")?)?,
-            directory: TempDir::new()?,
-        })
-    }
-
-    fn credentials(&self, id: u64) -> Outcome<Arc<CredentialStore>> {
-        let issued = self.authority.issue(NodeId::new(id)?)?;
-        Ok(CredentialStore::new(issued.credentials(&self.authority)?))
-    }
-}
-
 /// A running cluster of three nodes.
 trait Cluster: Send + Sync + 'static {
     /// Increments the counter `name` through the node with the index `node`.
@@ -148,19 +115,11 @@ struct Nodes {
 
 impl Nodes {
     async fn start(site: &Site, shards: u32) -> Outcome<Self> {
-        let (mut nodes, mut counters) = (Vec::new(), Vec::new());
-        for id in 1..=3 {
-            let node = Node::builder(site.directory.path().join(id.to_string()))
-                .credential_store(site.credentials(id)?)
-                .members(site.members.clone())
-                .shards::<Counters>("counters", shards)
-                .configure_manager(stop_quickly);
-            nodes.push(node.start().await?);
-        }
-        for node in &nodes {
-            node.wait_until_ready(TIMEOUT).await?;
-            counters.push(node.shards("counters")?);
-        }
+        let nodes = site
+            .start(|node| node.shards::<Counters>("counters", shards))
+            .await?;
+        let counters = nodes.iter().map(|node| node.shards("counters"));
+        let counters = counters.collect::<Result<_, _>>()?;
         Ok(Self { nodes, counters })
     }
 }
