@@ -5,8 +5,8 @@ mod owner;
 mod unread;
 mod unwritten;
 
-use std::fmt;
 use std::marker::PhantomData;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use rmp_serde::config::BytesMode;
@@ -114,7 +114,8 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// have, unless `may_ignore` returns `true` for the field's name. A field that is zero,
     /// `false`, `None` or empty has no data.
     ///
-    /// The check encodes the value again, which needs as much memory as `bytes`.
+    /// The check encodes the value again. If the result differs from `bytes`, the check needs memory
+    /// for that result.
     ///
     /// # Errors
     ///
@@ -122,8 +123,9 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// [`LargeValue::decode`].
     pub fn decode_all(bytes: &[u8], may_ignore: fn(&str) -> bool) -> Result<T, CodecError> {
         let value = Self::decode(bytes)?;
-        let kept = encode(&value)?;
-        ignored::check(bytes, &kept, may_ignore)?;
+        if !encodes_to(&value, bytes) {
+            ignored::check(bytes, &encode(&value)?, may_ignore)?;
+        }
         Ok(value)
     }
 }
@@ -132,6 +134,36 @@ fn encode<T: Serialize>(value: &T) -> Result<LargeBuffer, CodecError> {
     let mut bytes = LargeBuffer::default();
     named::write(value, BytesMode::Normal, &mut bytes)?;
     Ok(bytes)
+}
+
+/// Returns whether `value` encodes to exactly `bytes`. It stops at the first difference.
+fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
+    let mut expected = Expected(bytes);
+    named::write(value, BytesMode::Normal, &mut expected).is_ok() && expected.0.is_empty()
+}
+
+/// A writer that stores nothing, and fails unless it receives these bytes.
+struct Expected<'a>(&'a [u8]);
+
+impl io::Write for Expected<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes)?;
+        Ok(bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0 = self
+            .0
+            .strip_prefix(bytes)
+            .ok_or(io::ErrorKind::InvalidData)?;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
