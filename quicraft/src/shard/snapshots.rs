@@ -102,22 +102,37 @@ impl Schedule<'_> {
     /// Triggers a snapshot whenever the commands since the last trigger are as large as the current
     /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
     /// state. A snapshot that is being copied stays longer, so that the copy can resume.
+    ///
+    /// Replicas that have started together count the same commands, and would all pause at the same
+    /// moment. Each therefore gets a different head start, which only ever shortens an interval.
     async fn limit_log(&self) -> Option<()> {
         let mut applied_bytes = self.published.applied_bytes.subscribe();
         let mut covered = 0;
+        let mut used_head_start = 0;
         loop {
             applied_bytes.changed().await.ok()?;
             let applied = *applied_bytes.borrow_and_update();
             let usual_limit = self.machine.snapshot_bytes();
+            let head_start = self.head_start(usual_limit);
             let limit = self
                 .machine
                 .copies()
                 .log_limit(usual_limit, self.held_bytes_max);
-            if applied - covered >= limit {
+            if applied - covered + head_start.saturating_sub(used_head_start) >= limit {
                 covered = applied;
+                used_head_start = head_start;
                 self.trigger().await?;
             }
         }
+    }
+
+    /// Returns this replica's share of `interval`. The shares of all replicas are evenly spaced.
+    fn head_start(&self, interval: u64) -> u64 {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let members = || metrics.membership_config.nodes();
+        let position = members().take_while(|(id, _)| **id != metrics.id).count();
+        interval / members().count().max(1) as u64 * position as u64
     }
 
     /// Triggers a snapshot after each release marker. The next release then neither loads a field

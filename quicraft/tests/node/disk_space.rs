@@ -1,9 +1,10 @@
-//! Deleting data releases disk space.
+//! Snapshots limit the log, and deleting data releases disk space.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, NodeBuilder, Shard, StateMachine};
+use quicraft::{ErrorKind, Node, NodeBuilder, Shard, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -84,5 +85,45 @@ async fn low_disk_accepts_a_delete_and_releases_even_a_little_space() {
     assert_error(&error, ErrorKind::Unavailable, "low on disk space");
     shard.propose(Change::Truncate(90_000)).await.unwrap();
     wait_for_snapshot_below(&cluster, 91_000).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_take_their_snapshots_at_different_entries() {
+    let cluster = TestCluster::start(3, text).await.unwrap();
+    let shard = shard(&cluster);
+    let covered = |node: &Node| {
+        let replica = node.manager().operations(shard.name()).unwrap();
+        replica.status().snapshot_index.unwrap_or(0)
+    };
+    // Returns the index of each replica's first snapshot after the entry at `index`, in order.
+    let next_snapshots = async |index: u64| {
+        let mut found = BTreeMap::new();
+        while found.len() < 3 {
+            shard.propose(Change::Append(0)).await.unwrap();
+            for node in cluster.nodes().filter(|node| covered(node) > index) {
+                found.entry(node.id()).or_insert_with(|| covered(node));
+            }
+        }
+        let mut indexes: Vec<_> = found.into_values().collect();
+        indexes.sort_unstable();
+        indexes
+    };
+
+    // A state of this size is saved after about 600 commands.
+    shard.propose(Change::Append(100_000)).await.unwrap();
+    next_snapshots(shard.acknowledged_index()).await;
+    let indexes = next_snapshots(shard.acknowledged_index()).await;
+    assert!(
+        indexes.is_sorted_by(|earlier, later| earlier + 50 < *later),
+        "{indexes:?}"
+    );
+
+    // No replica keeps the head start of the large state.
+    shard.propose(Change::Truncate(0)).await.unwrap();
+    next_snapshots(shard.acknowledged_index()).await;
+    let start = shard.acknowledged_index();
+    let indexes = next_snapshots(start).await;
+    assert!(indexes[2] < start + 300, "{start}, {indexes:?}");
     cluster.shutdown().await.unwrap();
 }
