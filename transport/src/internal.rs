@@ -12,6 +12,8 @@ pub use crate::openraft_010::lean::mpsc::{LeanMpsc, QueueReceiver, QueueSender, 
 pub use crate::openraft_010::lean::watch::{LeanWatch, ValueReceiver, ValueRef, ValueSender};
 #[cfg(feature = "openraft-010")]
 pub use crate::openraft_010::membership::StandardMembership;
+#[cfg(feature = "openraft-010")]
+pub use crate::openraft_010::node_state::{assume_busy, held_back_after};
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
 pub use crate::raft_common::codec::{Codec, RaftCodec};
 #[cfg(any(feature = "openraft-010", feature = "openraft-09-network"))]
@@ -83,8 +85,8 @@ pub mod limits {
 
 pub mod raft_limits {
     pub use crate::raft_limits::{
-        APPEND_COMMIT_DELAY_MAX, APPEND_COMMIT_WINDOW, APPEND_LOAD_REQUESTS, CODEC_INPUT_BYTES_MAX,
-        PARTIAL_SNAPSHOT_AGE_MAX,
+        APPEND_COMMIT_DELAY_MAX, APPEND_COMMIT_WINDOW, APPEND_LOAD_REQUESTS, APPEND_PROMPT_PERIOD,
+        APPEND_TICK, CODEC_INPUT_BYTES_MAX, PARTIAL_SNAPSHOT_AGE_MAX,
     };
 }
 

@@ -140,6 +140,25 @@ pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 /// updates need only a few percent of a core.
 pub const APPEND_LOAD_REQUESTS: usize = 10;
 
+/// While a node leads many busy groups, this is the interval at which it sends entries to the
+/// followers that its majorities do not need, and at which it raises the commit index of the others.
+///
+/// A write waits up to this much longer when a follower fails.
+pub const APPEND_TICK: Duration = Duration::from_millis(40);
+
+/// The number of acknowledgements within [`APPEND_TICK`] at which a leader counts as busy. Only those
+/// count that a commit has waited for while another group was written. With three voters, this is 400
+/// commits a second.
+pub(crate) const APPEND_BUSY_COMMITS: usize = 16;
+
+/// The number of groups to which those acknowledgements must belong. Fewer groups already batch their
+/// writes well.
+pub(crate) const APPEND_BUSY_GROUPS: usize = 4;
+
+/// How long all followers of a group get their entries immediately after one of them has read, so
+/// that the next read does not wait for an append.
+pub const APPEND_PROMPT_PERIOD: Duration = Duration::from_secs(1);
+
 /// If an append request has at least this many entries, the sender assumes that many clients are
 /// writing concurrently. It then waits longer before it sends the next request, so that more writes
 /// fit into that request.

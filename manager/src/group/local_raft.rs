@@ -17,7 +17,7 @@ use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
 use quicraft_storage::LogSizes;
-use quicraft_transport::internal::{RaftGuard, StandardMembership};
+use quicraft_transport::internal::{RaftGuard, StandardMembership, held_back_after};
 use quicraft_transport::openraft_010::NodeIds;
 use quicraft_transport::{NodeId, Refusal, RefusalCode};
 use tokio::sync::watch;
@@ -244,6 +244,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                     node,
                     matched: metrics.last_log_index,
                     since_acked: Some(Duration::ZERO),
+                    expected: metrics.last_log_index,
                 }
             } else {
                 FollowerSample {
@@ -251,6 +252,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                     matched: matched(metrics, id),
                     since_acked: since_acked(metrics, id)
                         .map(|since| self.timers.since_heard(node, since)),
+                    expected: held_back_after(&self.origin.handle, self.origin.id, node)
+                        .or(metrics.last_log_index),
                 }
             };
             (node, member)

@@ -106,6 +106,9 @@ pub struct FollowerSample {
     /// The time since the leader sent the latest message that the follower has acknowledged, or
     /// `None` if the follower has not acknowledged anything to this leader.
     pub since_acked: Option<Duration>,
+    /// The index of the last entry that the follower should have. This is the end of the leader's
+    /// log, except while the leader collects entries for a follower that its majority does not need.
+    pub expected: Option<u64>,
 }
 
 /// Serializes a group ID as a plain integer.

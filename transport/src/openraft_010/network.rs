@@ -11,6 +11,7 @@ use std::fmt;
 use std::future::ready;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
@@ -396,6 +397,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
         self.refresh();
+        // The target cannot take over before it has every entry.
+        let logs = &NodeState::of(&self.client.handle).own_logs;
+        if let Some(listing) = logs.listing(self.client.ends.route.group) {
+            listing.expedite::<C>(Duration::ZERO);
+        }
         let body = encode(&TransferRequest::from(request));
         self.call(
             Purpose::TransferLeader,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::append::OwnLogs;
 use super::dispatcher::AppendLoad;
 use super::heartbeat::Heartbeats;
-use crate::TransportHandle;
 use crate::link::LocalNode;
+use crate::{GroupId, TransportHandle};
 
 /// The shared state. Every [`TransportHandle`] holds it.
 pub(crate) struct NodeState {
@@ -36,4 +36,17 @@ impl NodeState {
             .downcast_ref()
             .expect("the handle holds the network's state")
     }
+}
+
+/// Returns the index of the last entry that the leader of `group` has sent to `follower`, if it is
+/// holding the later entries back because the majority does not need that follower.
+pub fn held_back_after(handle: &TransportHandle, group: GroupId, follower: u64) -> Option<u64> {
+    let logs = &NodeState::of(handle).own_logs;
+    logs.held_back_after(group, follower)
+}
+
+/// Makes a node behave as if it led many busy groups whose followers rarely read. Simulations cannot
+/// afford such a load, and read all the time.
+pub fn assume_busy(handle: &TransportHandle) {
+    NodeState::of(handle).own_logs.assume_busy();
 }

@@ -36,7 +36,8 @@ pub struct FollowerReport {
     /// The index of the last entry that the follower is known to have.
     pub matched: Option<u64>,
     /// The number of entries in the leader's log that the follower is not known to have, or `None`
-    /// if it has not acknowledged anything to this leader.
+    /// if it has not acknowledged anything to this leader. Entries that the leader is collecting for
+    /// the follower's next batch do not count.
     pub lag_entries: Option<u64>,
     /// The age of the oldest entry that the follower is not known to have, or zero if the follower
     /// is up to date.

@@ -136,6 +136,10 @@ impl Cluster {
         let builder = self.plan.uses_api.then(|| self.builder(id, &app.storage));
         let node = self.base.launch(process, &config, app.clone());
         node.manager.watch_disk(app.storage.watch());
+        // The clients' rushes are too short and too light to make a leader defer its work.
+        if id % 2 == 1 {
+            quicraft_transport::internal::assume_busy(node.manager.transport());
+        }
         self.boots.insert(node.transport.boot(), state.disk);
         let (managed, groups) = (state.managed, self.plan.groups.clone());
         let problems = Arc::clone(&self.problems);

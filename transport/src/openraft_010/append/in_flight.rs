@@ -36,6 +36,8 @@ struct Frames<C: RaftTypeConfig> {
     frames: VecDeque<SentFrame<C>>,
     /// How long commit updates may be delayed, according to the peer's latest response.
     commit_delay: Duration,
+    /// Whether the entries that the peer has last acknowledged were committed without it.
+    is_spare: bool,
 }
 
 impl<C: RaftTypeConfig> InFlight<C> {
@@ -43,6 +45,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
         Self(Mutex::new(Frames {
             frames: VecDeque::new(),
             commit_delay: Duration::ZERO,
+            is_spare: false,
         }))
     }
 
@@ -68,6 +71,15 @@ impl<C: RaftTypeConfig> InFlight<C> {
     /// Records how long a response allows commit updates to be delayed.
     pub(super) fn set_commit_delay(&self, delay: Duration) {
         self.lock().commit_delay = delay;
+    }
+
+    pub(super) fn set_spare(&self, is_spare: bool) {
+        self.lock().is_spare = is_spare;
+    }
+
+    /// Returns whether the peer is a [spare](super::deferral) follower.
+    pub(super) fn is_spare(&self) -> bool {
+        self.lock().is_spare
     }
 
     /// Returns the log index of the first entry in the oldest frame that is waiting for a response.

@@ -13,11 +13,13 @@
 //! openraft's backoff delay happens inside the request stream. If `stream_append` failed before
 //! reading a request, openraft would retry it in a busy loop.
 
+mod deferral;
 mod gathering;
 mod in_flight;
 mod outage;
 mod own_log;
 mod pacing;
+mod traffic;
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -139,12 +141,13 @@ where
     let writer = write(
         input,
         sender,
-        log,
+        log.clone(),
         Arc::clone(&in_flight),
         Arc::clone(&context),
     );
     let pipeline = Pipeline::<C, Rx> {
         context,
+        log,
         receiver: Some(receiver),
         writer: Some(Box::pin(writer)),
         in_flight,
@@ -175,10 +178,10 @@ where
     let route = context.ends.route;
     let outage = &context.outage;
     let are_writes_batched = log.as_ref().is_some_and(OwnLog::are_writes_batched);
-    let mut pacing = log.map(Pacing::new);
+    let mut pacing = log.map(|log| Pacing::new(log, route.target));
 
     loop {
-        let request = match timeout(SESSION_IDLE, input.next()).await {
+        let mut request = match timeout(SESSION_IDLE, input.next()).await {
             Ok(Some(request)) => request,
             Ok(None) => return Ok(()),
             Err(_) => {
@@ -189,7 +192,7 @@ where
 
         if let Some(pacing) = &mut pacing {
             let is_needless = in_flight.is_empty() && pacing.is_needless(&request, route.target);
-            pacing.record(&request);
+            pacing.prepare(&mut request, &in_flight);
             if is_needless {
                 continue;
             }
@@ -272,6 +275,7 @@ async fn until(condition: impl Fn() -> bool) {
 /// the responses.
 struct Pipeline<C: RaftTypeConfig, Rx> {
     context: Arc<AppendContext<C::NodeId>>,
+    log: Option<OwnLog<C>>,
     /// The receiving half of the append stream, or `None` once no more responses will be read.
     ///
     /// This field must be dropped before the sending half, which `writer` owns. In that order, the
@@ -421,6 +425,10 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         };
         if frame.has_entries() {
             self.context.outage.set_stalled(false);
+            if let Some(log) = &self.log {
+                let was_committed = log.record_acknowledged(frame.last.index());
+                self.in_flight.set_spare(was_committed);
+            }
         }
 
         let outcome = AppendReply::<C>::decode(&bytes).and_then(|reply| {

@@ -1,6 +1,6 @@
 //! Lets an append stream follow the leader's own log, so that it knows
 //! [when to ask openraft for a request](super::pacing), and whether it has fallen behind the start
-//! of the log.
+//! of the log. It also holds the state that the streams of a group share.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,9 @@ use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use super::traffic::Traffic;
 use crate::GroupId;
 use crate::lock::lock;
 
@@ -37,14 +39,36 @@ pub(super) struct Expedited {
     pub(super) within: Duration,
 }
 
-/// The commit index that each follower has learned from its last heartbeat, by node ID.
-type Announced = Arc<Mutex<BTreeMap<u64, u64>>>;
+/// The state that the append streams of one group share. Followers are identified by node ID.
+#[derive(Debug, Default)]
+struct Followers {
+    /// The commit index that each follower has learned from its last heartbeat.
+    announced: BTreeMap<u64, u64>,
+    /// The last entry that was sent to each follower whose later entries are being held back.
+    held_back: BTreeMap<u64, u64>,
+    expedited_at: Option<Instant>,
+}
+
+/// Shows that a follower's entries are being held back, until it is dropped.
+pub(super) struct HeldBack {
+    followers: Arc<Mutex<Followers>>,
+    follower: u64,
+}
+
+impl Drop for HeldBack {
+    fn drop(&mut self) {
+        lock(&self.followers).held_back.remove(&self.follower);
+    }
+}
 
 /// Follows the start, the end and the commit index of one local Raft's log.
+#[derive(Clone)]
 pub(crate) struct OwnLog<C: RaftTypeConfig> {
+    logs: Arc<OwnLogs>,
+    group: GroupId,
     metrics: Metrics<C>,
     expedited: watch::Receiver<Expedited>,
-    announced: Announced,
+    followers: Arc<Mutex<Followers>>,
     are_writes_batched: bool,
 }
 
@@ -80,13 +104,58 @@ impl<C: RaftTypeConfig> OwnLog<C> {
 
     /// Returns whether a heartbeat has told `follower` that the entry at `index` is committed.
     pub(super) fn has_announced(&self, follower: u64, index: u64) -> bool {
-        lock(&self.announced)
+        lock(&self.followers)
+            .announced
             .get(&follower)
             .is_some_and(|&announced| announced >= index)
     }
 
     pub(super) fn expedited(&self) -> Expedited {
         *self.expedited.borrow()
+    }
+
+    /// Returns whether commits were expedited so recently that no work may be deferred.
+    pub(super) fn was_expedited_recently(&self) -> bool {
+        let expedited_at = lock(&self.followers).expedited_at;
+        expedited_at.is_some_and(|at| at.elapsed() < lock(&self.logs.traffic).prompt_period())
+    }
+
+    /// Records that uncommitted entries are being sent.
+    pub(super) fn record_write(&self) {
+        lock(&self.logs.traffic).record_write(self.group);
+    }
+
+    /// Records that a follower has acknowledged the entry at `index`, and returns whether that entry
+    /// was committed without it. Call this before openraft learns of the acknowledgement.
+    pub(super) fn record_acknowledged(&self, index: Option<u64>) -> bool {
+        let was_committed = index <= self.end().committed;
+        if !was_committed {
+            lock(&self.logs.traffic).record_commit(self.group, Instant::now());
+        }
+        was_committed
+    }
+
+    /// Returns the end of the current tick, or `None` unless this node leads many busy groups.
+    pub(super) fn busy_tick_end(&self) -> Option<Instant> {
+        lock(&self.logs.traffic).busy_tick_end(Instant::now())
+    }
+
+    /// Records that `follower` is not being sent the entries after the index `sent`.
+    pub(super) fn hold_back(&self, follower: u64, sent: Option<u64>) -> HeldBack {
+        let held_back = sent.map(|sent| (follower, sent));
+        lock(&self.followers).held_back.extend(held_back);
+        HeldBack {
+            followers: Arc::clone(&self.followers),
+            follower,
+        }
+    }
+
+    /// Waits until the request to expedite commits may have changed. Returns `false` if the Raft is
+    /// no longer served.
+    ///
+    /// This method is cancel safe.
+    pub(super) async fn expedited_changed(&mut self) -> bool {
+        self.expedited.changed().await.is_ok()
     }
 
     /// Waits until the log's metrics or the request to expedite commits may have changed. Returns
@@ -107,7 +176,10 @@ impl<C: RaftTypeConfig> OwnLog<C> {
 /// A group's network factory is created before its Raft, so the factory's clients look the log up
 /// here. The table has one entry for each group with a [`Listing`].
 #[derive(Debug, Default)]
-pub(crate) struct OwnLogs(Mutex<HashMap<GroupId, Weak<Listing>>>);
+pub(crate) struct OwnLogs {
+    listings: Mutex<HashMap<GroupId, Weak<Listing>>>,
+    traffic: Mutex<Traffic>,
+}
 
 impl OwnLogs {
     /// Registers `metrics` as the log of `group`, until the returned `Listing` is dropped or
@@ -124,36 +196,53 @@ impl OwnLogs {
             metrics: Box::new(metrics),
             stopped,
             expedited: watch::Sender::default(),
-            announced: Announced::default(),
+            followers: Arc::default(),
             are_writes_batched: AtomicBool::new(false),
         });
-        lock(&self.0).insert(group, Arc::downgrade(&listing));
+        lock(&self.listings).insert(group, Arc::downgrade(&listing));
         listing
+    }
+
+    /// Returns the listing of `group`, or `None` if the group is not served.
+    pub(crate) fn listing(&self, group: GroupId) -> Option<Arc<Listing>> {
+        lock(&self.listings).get(&group)?.upgrade()
     }
 
     /// Returns the log of `group`, or `None` if the group is not served with this type config.
     pub(crate) fn get<C: RaftTypeConfig>(&self, group: GroupId) -> Option<OwnLog<C>> {
-        let listing = lock(&self.0).get(&group)?.upgrade()?;
+        let listing = self.listing(group)?;
         Some(OwnLog {
+            logs: Arc::clone(&listing.logs),
+            group,
             metrics: listing.metrics::<C>()?.clone(),
             expedited: listing.expedited.subscribe(),
-            announced: Arc::clone(&listing.announced),
+            followers: Arc::clone(&listing.followers),
             are_writes_batched: listing.are_writes_batched.load(Ordering::Relaxed),
         })
     }
 
     /// Returns a watch on the `Raft` that now serves `group`, or `None` if the group is not served.
     pub(crate) fn stopped(&self, group: GroupId) -> Option<Stopped> {
-        let listing = lock(&self.0).get(&group)?.upgrade()?;
-        Some(listing.stopped.clone())
+        Some(self.listing(group)?.stopped.clone())
     }
 
     /// Records that `follower` has accepted a heartbeat of `group` with the commit index `index`.
     pub(crate) fn record_announced(&self, group: GroupId, follower: u64, index: u64) {
-        let listing = lock(&self.0).get(&group).and_then(Weak::upgrade);
-        if let Some(listing) = listing {
-            lock(&listing.announced).insert(follower, index);
+        if let Some(listing) = self.listing(group) {
+            lock(&listing.followers).announced.insert(follower, index);
         }
+    }
+
+    /// Returns the index of the last entry that `follower` has been sent, if the later entries of
+    /// `group` are being held back on purpose.
+    pub(crate) fn held_back_after(&self, group: GroupId, follower: u64) -> Option<u64> {
+        let listing = self.listing(group)?;
+        lock(&listing.followers).held_back.get(&follower).copied()
+    }
+
+    /// Makes the node count as busy, whatever its load.
+    pub(crate) fn assume_busy(&self) {
+        lock(&self.traffic).assume_busy(Instant::now());
     }
 }
 
@@ -209,7 +298,7 @@ pub(crate) struct Listing {
     metrics: Box<dyn Any + Send + Sync>,
     stopped: Stopped,
     expedited: watch::Sender<Expedited>,
-    announced: Announced,
+    followers: Arc<Mutex<Followers>>,
     are_writes_batched: AtomicBool,
 }
 
@@ -224,8 +313,9 @@ impl Listing {
     }
 
     /// Makes the append streams announce the commit of every entry that is now in the log within
-    /// the time `within`.
+    /// the time `within`. They also [defer](super::deferral) nothing for a while.
     pub(crate) fn expedite<C: RaftTypeConfig>(&self, within: Duration) {
+        lock(&self.followers).expedited_at = Some(Instant::now());
         let index = self
             .metrics::<C>()
             .and_then(|metrics| metrics.borrow_watched().last_log.index());
@@ -240,7 +330,7 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        let mut logs = lock(&self.logs.0);
+        let mut logs = lock(&self.logs.listings);
         // The group may have been opened again in the meantime.
         if let Some(listing) = logs.get(&self.group)
             && listing.strong_count() == 0
@@ -266,6 +356,6 @@ mod tests {
         drop(old);
         assert!(logs.get::<TestConfig>(GROUP).is_some());
         drop(new);
-        assert!(lock(&logs.0).is_empty());
+        assert!(lock(&logs.listings).is_empty());
     }
 }

@@ -9,8 +9,8 @@
 //!
 //! If a heartbeat has carried the commit index in the meantime, the update is not sent at all.
 //!
-//! New entries end the wait. A stream that cannot follow the leader's log is slower, but just as
-//! safe.
+//! New entries end the wait, unless they are [deferred](super::deferral). A stream that cannot follow
+//! the leader's log is slower, but just as safe.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::deferral::Deferral;
 use super::in_flight::InFlight;
 use super::own_log::{Expedited, LogEnd, OwnLog};
 use super::until;
@@ -73,15 +74,17 @@ impl Sent {
 pub(super) struct Pacing<C: RaftTypeConfig> {
     pub(super) log: OwnLog<C>,
     sent: Sent,
+    deferral: Deferral<C>,
     /// Ends the wait. It is reused, because postponing a timer is much cheaper than creating one.
     timer: Pin<Box<Sleep>>,
 }
 
 impl<C: RaftTypeConfig> Pacing<C> {
-    pub(super) fn new(log: OwnLog<C>) -> Self {
+    pub(super) fn new(log: OwnLog<C>, follower: u64) -> Self {
         Self {
             log,
             sent: Sent::default(),
+            deferral: Deferral::new(follower),
             timer: Box::pin(sleep(APPEND_COMMIT_DELAY_MAX)),
         }
     }
@@ -98,19 +101,26 @@ impl<C: RaftTypeConfig> Pacing<C> {
             && committed.is_some_and(|index| self.log.has_announced(follower, index))
     }
 
-    /// Records a request that is about to be sent.
-    pub(super) fn record(&mut self, request: &AppendEntriesRequest<C>) {
+    /// Records a request that is about to be sent. This may lower its commit index.
+    pub(super) fn prepare(
+        &mut self,
+        request: &mut AppendEntriesRequest<C>,
+        in_flight: &InFlight<C>,
+    ) {
         let membership = request
             .entries
             .iter()
             .rfind(|entry| entry.get_membership().is_some())
-            .map(|entry| entry.index());
+            .map(|entry| entry.index())
+            .max(self.sent.membership);
+        self.deferral
+            .prepare(request, membership, &self.log, in_flight);
         self.sent = Sent {
             end: LogEnd {
                 last: end_of(request).index(),
                 committed: request.leader_commit.index(),
             },
-            membership: membership.max(self.sent.membership),
+            membership,
         };
     }
 
@@ -120,11 +130,18 @@ impl<C: RaftTypeConfig> Pacing<C> {
     /// Otherwise openraft must be asked within that time even if there is nothing to send, because
     /// it may want to end the stream.
     pub(super) async fn wait(&mut self, in_flight: &InFlight<C>) {
+        self.wait_for_request(in_flight).await;
+        self.deferral.hold(&mut self.log, in_flight).await;
+    }
+
+    /// Waits until openraft would create a request that is worth sending.
+    async fn wait_for_request(&mut self, in_flight: &InFlight<C>) {
         if self.sent.end.committed >= self.sent.end.last {
             return;
         }
 
-        let mut deadline = Instant::now() + APPEND_COMMIT_DELAY_MAX;
+        let since = self.deferral.withheld_since().unwrap_or_else(Instant::now);
+        let mut deadline = since + APPEND_COMMIT_DELAY_MAX;
         loop {
             let unanswered = in_flight.last_entry();
             let allowed_delay = in_flight.commit_delay();
@@ -223,13 +240,14 @@ mod tests {
         let (log, receiver) = TestConfig::watch_channel(metrics(5, 4));
         let (logs, in_flight) = (Arc::new(OwnLogs::default()), InFlight::new());
         let listing = logs.list::<TestConfig>(GROUP, receiver, super::super::Stopped::never());
-        let mut pacing = Pacing::<TestConfig>::new(logs.get(GROUP).unwrap());
-        pacing.record(&AppendEntriesRequest {
+        let mut pacing = Pacing::<TestConfig>::new(logs.get(GROUP).unwrap(), 2);
+        let mut request = AppendEntriesRequest {
             vote: leader_vote(3, 1),
             prev_log_id: Some(log_id(3, 1, 4)),
             entries: vec![sent],
             leader_commit: Some(log_id(3, 1, 4)),
-        });
+        };
+        pacing.prepare(&mut request, &in_flight);
         in_flight.set_commit_delay(delay * MS);
         let leader = async {
             sleep(2 * MS).await;

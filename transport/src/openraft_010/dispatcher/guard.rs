@@ -71,7 +71,8 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     }
 
     /// Returns how much later this follower may learn of a commit, so that the commit index can be
-    /// sent with the next entries. Return zero while anything on this node waits for a commit.
+    /// sent with the next entries. Return zero while anything on this node waits for a commit. If the
+    /// result is at least [`APPEND_TICK`](crate::raft_limits::APPEND_TICK), entries may be delayed too.
     ///
     /// This is called for each append while the node is under load. The result is rounded down to
     /// milliseconds, and limited to

@@ -184,8 +184,8 @@ impl GroupTrack {
             node,
             matched,
             since_acked,
+            expected,
         } = follower;
-        let last = sample.status.last_log_index;
         let known = self.followers.entry(node).or_insert(Follower {
             since: now,
             dead: false,
@@ -194,7 +194,7 @@ impl GroupTrack {
         // A follower that never responded to this leader has been silent since it was first seen.
         let silent = since_acked.unwrap_or(now - known.since);
         // Without heartbeats, silence is normal for a follower that is up to date.
-        let expects_ack = sample.config.enable_heartbeat || matched < last;
+        let expects_ack = sample.config.enable_heartbeat || matched < expected;
         let is_overdue = silent > sample.dead_after;
         let liveness = if is_overdue && expects_ack {
             Liveness::Dead
@@ -218,6 +218,7 @@ impl GroupTrack {
         let lag = self
             .ends
             .lacking_since(matched)
+            .filter(|_| matched < expected)
             .map_or(Duration::ZERO, |at| now - at);
         let entries = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
         let has_responded = since_acked.is_some() || matched.is_some();
@@ -225,7 +226,7 @@ impl GroupTrack {
             node,
             liveness,
             matched,
-            lag_entries: has_responded.then(|| entries(last).saturating_sub(entries(matched))),
+            lag_entries: has_responded.then(|| entries(expected).saturating_sub(entries(matched))),
             lag: match liveness {
                 Liveness::Dead => lag.max(silent),
                 Liveness::Alive | Liveness::Unknown => lag,

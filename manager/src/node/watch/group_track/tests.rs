@@ -25,13 +25,18 @@ fn follower(node: u64, matched: u64, since_acked: Duration) -> FollowerSample {
         node,
         matched: Some(matched),
         since_acked: Some(since_acked),
+        expected: None,
     }
 }
 
 fn leading(last: u64, followers: &[FollowerSample]) -> GroupSample {
     let mut sample = sample(1, Some(1));
     sample.status.last_log_index = Some(last);
-    sample.followers = Some(followers.to_vec());
+    let followers = followers.iter().map(|follower| FollowerSample {
+        expected: follower.expected.or(Some(last)),
+        ..follower.clone()
+    });
+    sample.followers = Some(followers.collect());
     sample
 }
 
@@ -134,6 +139,7 @@ fn silence_of_an_unheard_follower_counts_from_the_start_of_leadership() {
         node: 2,
         matched: None,
         since_acked: None,
+        expected: None,
     };
     let mut see = |at: Duration| {
         let seen = track.observe(leading(10, std::slice::from_ref(&mute)), start + at);
@@ -162,6 +168,7 @@ fn silence_of_a_new_follower_counts_from_its_addition() {
             node: 4,
             matched: None,
             since_acked: None,
+            expected: None,
         };
         leading(10, &[follower(2, 10, ZERO), added])
     };
@@ -188,6 +195,23 @@ fn idle_follower_is_not_dead_without_heartbeats() {
     };
     assert_eq!(see(10), Liveness::Unknown);
     assert_eq!(see(11), Liveness::Dead);
+}
+
+#[test]
+fn entries_that_the_leader_holds_back_are_no_lag() {
+    let (mut track, start) = (GroupTrack::default(), Instant::now());
+    let mut see = |at: Duration, matched: u64| {
+        let spare = FollowerSample {
+            expected: Some(10),
+            ..follower(2, matched, MS)
+        };
+        track.observe(leading(500, &[spare]), start + at);
+        let first = &followers(&track)[0];
+        (first.lag_entries.unwrap(), first.lag)
+    };
+    assert_eq!(see(ZERO, 7), (3, ZERO));
+    assert_eq!(see(10 * MS, 7), (3, 10 * MS));
+    assert_eq!(see(20 * MS, 10), (0, ZERO));
 }
 
 #[test]
