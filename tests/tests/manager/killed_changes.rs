@@ -359,3 +359,24 @@ async fn node_that_restarts_while_leaving_still_votes() {
         }
     }
 }
+
+/// Rebalancing can move a replica away from the node that is driving a change in its group.
+#[tokio::test(start_paused = true)]
+async fn change_continues_when_the_callers_replica_stops_during_a_step() {
+    let cluster = ManagedCluster::of(5, 1).await;
+    let leader = cluster.leader().await;
+    let caller = cluster.manager(leader % 5 + 1);
+    let demoted = (leader + 1) % 5 + 1;
+
+    let point = (ChangeStep::Demote, false);
+    let breakpoints = Breakpoints::at([point]);
+    let options = breakpoints.options();
+    let change = caller.place(demoted, only(0), Some(GroupRole::Learner), &options);
+    let (changed, ()) = join!(change, async {
+        breakpoints.wait_for(point).await;
+        caller.stop_group(&orders(0)).await.unwrap();
+        breakpoints.release();
+    });
+    changed.unwrap();
+    assert_eq!(cluster.status(leader).learners, [demoted]);
+}

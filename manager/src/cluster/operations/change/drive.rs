@@ -386,13 +386,21 @@ impl<'a> Change<'a> {
                     backoff.reset();
                     continue;
                 }
-                Err(error) if error.is_retryable() => last = format!("{error:#}"),
+                Err(error) if self.may_retry(&error) => last = format!("{error:#}"),
                 Err(error) => return Err(error),
             }
             on_pause(cause(&last));
             sleep(backoff.next_wait(chance::random())).await;
         }
         Err(self.unfinished(group, started, last))
+    }
+
+    /// Returns whether a step that has failed with `error` should be repeated. The local replica may
+    /// have moved away during the step, and the next step then goes to the other replicas.
+    fn may_retry(&self, error: &OperationError) -> bool {
+        let cluster = self.cluster;
+        let is_running = !cluster.local.table.is_stopping() && cluster.check_not_failed().is_ok();
+        error.is_retryable() || (is_running && matches!(error, OperationError::Stopped { .. }))
     }
 
     pub(in crate::cluster) fn unfinished(
