@@ -36,6 +36,9 @@ pub(crate) struct Rank {
     pub(crate) is_down: bool,
     /// Whether the replica's node is drained, and so may be stopped at any moment.
     pub(crate) is_drained: bool,
+    /// Whether the node is drained, but reaches more nodes than each voter that is not. Its drain then
+    /// does not count against it as a leader, because some nodes could reach no other leader.
+    pub(crate) is_bridge: bool,
     /// The replica's suitability as the leader.
     pub(crate) fitness: Fitness,
     /// The node's suitability for keeping or receiving the replica.
@@ -70,9 +73,24 @@ impl Rank {
             doubt => doubt,
         };
 
+        let is_drained = state.operations.drains(node);
+        let is_bridge = is_drained
+            && state.groups.get(group).is_some_and(|record| {
+                let voters = record.voters.iter().copied();
+                table.is_bridge(
+                    node,
+                    voters.filter(|&voter| !state.operations.drains(voter)),
+                )
+            });
+
+        // The table counts a drained node as impaired.
+        let mut fitness = match table.fitness(node, id.get()) {
+            Fitness::Impaired if is_bridge => Fitness::Fit,
+            fitness => fitness,
+        };
+
         // Clients must keep seeing the state that has answered them, so a replica that has missed a
         // dispute does not take over before a comparison has examined it.
-        let mut fitness = table.fitness(node, id.get());
         if doubt == Doubt::None && !is_source && serves_despite_dispute(state, table, group) {
             fitness = fitness.max(Fitness::Lagging);
         }
@@ -80,7 +98,8 @@ impl Rank {
         Self {
             doubt,
             is_down: !table.is_up(node),
-            is_drained: state.operations.drains(node),
+            is_drained,
+            is_bridge,
             fitness,
             fitness_to_hold: table.fitness_to_hold(node, id.get()),
             cuts: cuts(table, node, SETTLED, Duration::ZERO),
@@ -103,7 +122,8 @@ impl Rank {
             Fitness::Fit | Fitness::Impaired => None,
             Fitness::Lagging | Fitness::Unable => Some(self.fitness),
         };
-        (serious_unfitness, self.is_drained, self.doubt, self.fitness)
+        let is_avoided = self.is_drained && !self.is_bridge;
+        (serious_unfitness, is_avoided, self.doubt, self.fitness)
     }
 
     /// Returns the sort key for choosing the replica to copy from.

@@ -21,6 +21,40 @@ async fn every_node_serves_reads_and_writes_while_one_pair_is_cut() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn drained_node_leads_only_while_no_other_voter_reaches_every_node() {
+    let cluster = ManagedCluster::formed(adaptive("", 3, 2)).await;
+    let is_forced = false;
+    let drain = cluster.manager(2).drain_node(2, is_forced, soon());
+    drain.await.unwrap();
+    cluster.cut(1, 3);
+    until!(10 * SECOND, led_by(&cluster, 2));
+    let terms = cluster.terms();
+    sleep(20 * SECOND).await;
+    for node in 1..=3 {
+        assert!(cluster.manager(node).health().is_ready(), "node {node}");
+        write(&cluster, node, 0).await;
+    }
+    assert_eq!(cluster.terms(), terms);
+
+    cluster.heal();
+    let has_left = |shard| cluster.leader_of(shard).is_some_and(|leader| leader != 2);
+    until!(10 * SECOND, has_left(0) && has_left(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_node_resigns_although_the_others_cannot_reach_a_dead_node() {
+    let mut cluster = ManagedCluster::formed(adaptive("", 5, 1)).await;
+    let is_forced = false;
+    let drain = cluster.manager(2).drain_node(2, is_forced, soon());
+    drain.await.unwrap();
+    cluster.crash(5);
+    sleep(10 * SECOND).await;
+    cluster.transfer(1, &orders(0), 2).await;
+    let has_left = || cluster.leader_of(0).is_some_and(|leader| leader != 2);
+    until!(10 * SECOND, has_left());
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaders_leave_the_preferred_zone_only_while_it_is_cut_off_from_another() {
     let cluster = preferring(adaptive("abc", 3, 2), "a").await;
     until!(15 * SECOND, led_by(&cluster, 1));

@@ -133,6 +133,21 @@ impl Table {
         self.reports_no_link(one, other) || self.reports_no_link(other, one)
     }
 
+    /// Returns whether `node` has a link to some of the `others`, and each of those is cut off from a
+    /// node that `node` reaches.
+    pub(crate) fn is_bridge(&self, node: u64, others: impl Iterator<Item = u64>) -> bool {
+        let reaches = |peer: u64| match self.links.get(&node) {
+            Some(links) => links.get(&peer).is_some_and(Option::is_some),
+            None => self.is_up(peer) && !self.is_cut(node, peer),
+        };
+        let reaches_less = |other: u64| {
+            let mut peers = self.rows.keys();
+            peers.any(|&peer| self.is_cut(other, peer) && reaches(peer))
+        };
+        let mut linked = others.filter(|&other| reaches(other)).peekable();
+        linked.peek().is_some() && linked.all(reaches_less)
+    }
+
     fn reports_no_link(&self, from: u64, to: u64) -> bool {
         match self.links.get(&from) {
             // A link that is down has no uptime.
