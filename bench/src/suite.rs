@@ -19,7 +19,7 @@ use crate::Failure;
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
-/// published figures take about 13 minutes on two idle cores.
+/// published figures take about 16 minutes on two idle cores.
 pub(crate) const PLAN: [(&str, &str, &str); 13] = [
     (
         "etcd",
