@@ -155,6 +155,19 @@ impl<'a> Assignment<'a> {
         }
     }
 
+    /// Returns each node that the group could move to, with the offer for that move. `index` is the
+    /// position of this assignment.
+    fn offers(&self, index: usize) -> impl Iterator<Item = (u64, Offer)> {
+        let others = self.eligible.iter().filter(|&&node| node != self.holder);
+        others.map(move |&node| {
+            let offer = Offer {
+                moves: self.moves(node),
+                assignment: index,
+            };
+            (node, offer)
+        })
+    }
+
     /// Returns how the total number of transfers changes (-1, 0 or 1) if the plan assigns this
     /// group to `node` instead of the node chosen so far.
     fn moves(&self, node: u64) -> i64 {
@@ -183,9 +196,13 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
         .collect();
     let nodes: Vec<u64> = nodes.into_iter().collect();
 
+    let mut graph = Graph::new(&nodes);
+    for (index, assignment) in assignments.iter().enumerate() {
+        graph.add(index, assignment);
+    }
     // Each cycle lowers the cost by at least one, so the loop terminates.
     loop {
-        let edges = edges(&assignments, &nodes);
+        let edges = graph.edges();
         let Some(cycle) = negative_cycle(nodes.len() + 1, &edges) else {
             break;
         };
@@ -194,12 +211,15 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
             "a cycle lowers the cost"
         );
         for edge in cycle {
-            if let Some(assignment) = edge.carried {
+            if let Some(index) = edge.carried {
+                let assignment = &mut assignments[index];
                 debug_assert_eq!(
-                    assignments[assignment].holder, nodes[edge.from],
+                    assignment.holder, nodes[edge.from],
                     "a cycle moves each group at most once"
                 );
-                assignments[assignment].holder = nodes[edge.to];
+                graph.remove(index, assignment);
+                assignment.holder = nodes[edge.to];
+                graph.add(index, assignment);
             }
         }
     }
@@ -224,7 +244,8 @@ struct Offer {
     assignment: usize,
 }
 
-/// Builds the edges of the graph that the planner searches for cycles.
+/// The graph that the planner searches for cycles. It is updated as groups move, so that the cost of a
+/// cycle does not grow with the number of groups.
 ///
 /// There is one vertex per node, numbered in node ID order. An edge from one node to another stands
 /// for moving one group's leadership between them. Of the groups that could move, the edge uses the
@@ -232,58 +253,77 @@ struct Offer {
 ///
 /// The last vertex is an extra one, the hub. Its edges carry the cost of changing the number of
 /// groups that a node leads.
-fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
-    let hub = nodes.len();
-    let mut load = vec![0_i64; hub];
-    let mut cheapest: Vec<Vec<Option<Offer>>> = vec![vec![None; hub]; hub];
-    for (index, assignment) in assignments.iter().enumerate() {
-        // A holder is always one of its group's eligible nodes.
-        let Ok(from) = nodes.binary_search(&assignment.holder) else {
-            continue;
-        };
-        load[from] += 1;
-        for &node in &assignment.eligible {
-            if node != assignment.holder
-                && let Ok(to) = nodes.binary_search(&node)
-            {
-                let offer = Offer {
-                    moves: assignment.moves(node),
-                    assignment: index,
-                };
-                if cheapest[from][to].is_none_or(|best| offer < best) {
-                    cheapest[from][to] = Some(offer);
-                }
-            }
+struct Graph<'a> {
+    nodes: &'a [u64],
+    /// The number of groups that each vertex leads.
+    loads: Vec<i64>,
+    /// The groups that could move from each vertex, by the vertex that they could move to.
+    offers: Vec<BTreeMap<usize, BTreeSet<Offer>>>,
+}
+
+impl<'a> Graph<'a> {
+    fn new(nodes: &'a [u64]) -> Self {
+        Self {
+            nodes,
+            loads: vec![0; nodes.len()],
+            offers: vec![BTreeMap::new(); nodes.len()],
         }
     }
 
-    let mut edges = Vec::new();
-    for (from, (offers, load)) in cheapest.into_iter().zip(load).enumerate() {
-        for (to, offer) in offers.into_iter().enumerate() {
-            if let Some(offer) = offer {
-                edges.push(Edge {
-                    from,
-                    to,
-                    cost: offer.moves,
-                    carried: Some(offer.assignment),
-                });
-            }
-        }
-        // Gaining a group costs (load + 1)^2 - load^2, and losing one costs (load - 1)^2 - load^2.
-        edges.push(Edge {
-            from,
-            to: hub,
-            cost: UNEVEN * (2 * load + 1),
-            carried: None,
-        });
-        edges.push(Edge {
-            from: hub,
-            to: from,
-            cost: UNEVEN * (1 - 2 * load),
-            carried: None,
-        });
+    /// Returns the vertex of `node`, which must be eligible for some group.
+    fn vertex(&self, node: u64) -> usize {
+        self.nodes.partition_point(|&other| other < node)
     }
-    edges
+
+    fn add(&mut self, index: usize, assignment: &Assignment<'_>) {
+        let from = self.vertex(assignment.holder);
+        self.loads[from] += 1;
+        for (node, offer) in assignment.offers(index) {
+            let to = self.vertex(node);
+            self.offers[from].entry(to).or_default().insert(offer);
+        }
+    }
+
+    fn remove(&mut self, index: usize, assignment: &Assignment<'_>) {
+        let from = self.vertex(assignment.holder);
+        self.loads[from] -= 1;
+        for (node, offer) in assignment.offers(index) {
+            let to = self.vertex(node);
+            self.offers[from].entry(to).or_default().remove(&offer);
+        }
+    }
+
+    fn edges(&self) -> Vec<Edge> {
+        let hub = self.nodes.len();
+        let mut edges = Vec::new();
+        for (from, (offers, load)) in self.offers.iter().zip(&self.loads).enumerate() {
+            for (&to, offers) in offers {
+                if let Some(offer) = offers.first() {
+                    edges.push(Edge {
+                        from,
+                        to,
+                        cost: offer.moves,
+                        carried: Some(offer.assignment),
+                    });
+                }
+            }
+
+            // Gaining a group costs (load + 1)^2 - load^2, and losing one costs (load - 1)^2 - load^2.
+            edges.push(Edge {
+                from,
+                to: hub,
+                cost: UNEVEN * (2 * load + 1),
+                carried: None,
+            });
+            edges.push(Edge {
+                from: hub,
+                to: from,
+                cost: UNEVEN * (1 - 2 * load),
+                carried: None,
+            });
+        }
+        edges
+    }
 }
 
 /// A directed edge with a cost.
