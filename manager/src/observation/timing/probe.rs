@@ -380,10 +380,21 @@ impl Probes {
         let mut affected = change(&mut probed);
         let alive = probed.detector.is_alive();
         let timeout = probed.detector.timeout();
+        if alive != was_alive {
+            affected = Affected::All;
+        } else if slow != was_slow
+            && let Affected::Only(groups) = &mut affected
+        {
+            // A slow peer matters only to its followers. Waking the other groups would add load just
+            // when the nodes are short of CPU time.
+            match &probed.roles {
+                Some(roles) => groups.extend(roles.led()),
+                None => affected = Affected::All,
+            }
+        }
         drop(probed);
 
         if alive != was_alive || slow != was_slow {
-            affected = Affected::All;
             tracing::debug!(
                 target: "quicraft::timing",
                 node = %self.transport.node_id(), peer = %peer.id(), alive, slow, ?line, ?timeout,

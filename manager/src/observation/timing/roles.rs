@@ -159,6 +159,14 @@ impl PeerRoles {
             .map_or(Role::Absent, |&(_, role)| role)
     }
 
+    /// Returns the groups that the peer leads.
+    pub(super) fn led(&self) -> impl Iterator<Item = u64> {
+        self.roles
+            .iter()
+            .filter(|(_, (_, role))| matches!(role, Role::Leader { .. }))
+            .map(|(&group, _)| group)
+    }
+
     /// Applies the response to a probe, and returns the groups that it affects.
     ///
     /// Roles from an earlier edition are kept until all roles of the new edition have arrived, so
