@@ -3,9 +3,11 @@
 use std::sync::{Arc, Weak};
 
 use metrics::Gauge;
+use tokio::time::Instant;
 
 use crate::MetaState;
 use crate::node::directory::Progress;
+use crate::node::many::Scan;
 
 /// The gauges of the cluster state.
 pub(super) struct StateGauges {
@@ -15,6 +17,7 @@ pub(super) struct StateGauges {
     unused: Gauge,
     /// The state that the gauges describe.
     published: Weak<MetaState>,
+    paused_until: Instant,
 }
 
 impl StateGauges {
@@ -24,15 +27,18 @@ impl StateGauges {
             under_replicated: metrics::gauge!("quicraft_groups_under_replicated"),
             unused: metrics::gauge!("quicraft_groups_unused"),
             published: Weak::new(),
+            paused_until: Instant::now(),
         }
     }
 
-    /// Updates the gauges, unless the `state` has not changed.
+    /// Updates the gauges, unless the `state` has not changed or the last scan was too recent.
     pub(super) fn update(&mut self, state: &Arc<MetaState>, progress: &Progress) {
-        if self.published.as_ptr() == Arc::as_ptr(state) {
+        let now = Instant::now();
+        if self.published.as_ptr() == Arc::as_ptr(state) || now < self.paused_until {
             return;
         }
         self.published = Arc::downgrade(state);
+        self.paused_until = now + Scan::Status.pause(state.groups.len());
 
         if let Some(replication) = &state.replication {
             self.replica_moves

@@ -4,8 +4,10 @@
 //! for formation to finish, because in a rolling restart each node must be back in its groups
 //! before the next node stops.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::group_bootstrap::GroupBootstrap;
@@ -14,8 +16,9 @@ use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::Inventory;
 use crate::data::config::ASK_TIMEOUT;
-use crate::data::meta::MetaState;
+use crate::data::meta::{GroupRecord, Meta, MetaState};
 use crate::group::Left;
+use crate::node::directory::Phase;
 use crate::node::many::{Scan, pause_after_scan, scan_interval};
 use crate::requests::control::Close;
 
@@ -26,46 +29,123 @@ pub(in crate::cluster) struct Placement {
     pub(in crate::cluster) replicas: Arc<Replicas>,
 }
 
+/// Everything that the placement depends on.
+struct Inputs {
+    states: watch::Receiver<Arc<MetaState>>,
+    /// A group that has opened may need bootstrapping, and one that has failed to open needs a retry.
+    openings: watch::Receiver<BTreeSet<GroupName>>,
+    /// The end of a deletion frees a group's name.
+    deletions: watch::Receiver<BTreeMap<u64, GroupName>>,
+    /// The phase changes when the meta group starts.
+    phases: watch::Receiver<Phase>,
+}
+
+/// The inputs that have changed.
+#[derive(PartialEq, Eq)]
+enum Changed {
+    StateOrOpenings,
+    Other,
+}
+
+/// Identifies a meta state, apart from the named shards that have been created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    revision: u64,
+    deletions: u64,
+}
+
+impl Inputs {
+    /// Returns the state of `meta`, and marks it and the openings as seen.
+    fn read(&mut self, meta: &Meta) -> (Arc<MetaState>, Version) {
+        self.openings.mark_unchanged();
+        let state = self.states.borrow_and_update();
+        let version = Version {
+            revision: meta.revision(),
+            deletions: state.named.deletions(),
+        };
+        (Arc::clone(&state), version)
+    }
+
+    /// Waits for a change. The placement keeps all senders alive, so no channel can close.
+    async fn changed(&mut self) -> Changed {
+        tokio::select! {
+            biased;
+            _ = self.deletions.changed() => Changed::Other,
+            _ = self.phases.changed() => Changed::Other,
+            _ = self.states.changed() => Changed::StateOrOpenings,
+            _ = self.openings.changed() => Changed::StateOrOpenings,
+        }
+    }
+}
+
 impl Placement {
     /// Opens, bootstraps and deletes groups as the meta state changes. This task starts before the
     /// node has any meta state, and runs until the cluster stops.
     pub(in crate::cluster) async fn run(self: Arc<Self>) {
         let cluster = &self.cluster;
-        let mut changes = cluster.meta.changes();
-        let mut openings = self.replicas.watch_opening();
-        let mut deletions = self.replicas.watch_deleting();
-        let mut phases = cluster.progress.phase.subscribe();
+        let mut inputs = Inputs {
+            states: cluster.meta.changes(),
+            openings: self.replicas.watch_opening(),
+            deletions: self.replicas.watch_deleting(),
+            phases: cluster.progress.phase.subscribe(),
+        };
         let mut bootstrap = GroupBootstrap::new(cluster);
         loop {
-            let state = Arc::clone(&changes.borrow_and_update());
-            openings.mark_unchanged();
-            deletions.mark_unchanged();
-            phases.mark_unchanged();
+            let (state, version) = inputs.read(&cluster.meta);
+            inputs.deletions.mark_unchanged();
+            inputs.phases.mark_unchanged();
             let mut bootstrapped = true;
+            let mut were_all_open = false;
             if cluster.progress.has_lost_its_disk() {
                 self.stop_groups().await;
             } else if state.uid == 0 {
                 self.replicas.open(self.taken_over()).await;
             } else if cluster.group().is_some() {
                 self.delete_unneeded(&state);
-                self.open_placed(&state).await;
+                let closed = self.closed(&state, state.groups.iter());
+                were_all_open = closed.is_empty();
+                self.replicas.open(closed).await;
                 bootstrapped = bootstrap.run(&state).await;
             }
             let groups = state.groups.len();
+            let has_named_shards = state.named.is_used();
+            let first_new = state.named.next_published();
             // Release the state before waiting, so that the next change does not have to copy it.
             drop(state);
             pause_after_scan(Scan::Records, groups).await;
+
+            if were_all_open && bootstrapped && has_named_shards {
+                self.open_new_shards(&mut inputs, version, first_new).await;
+                continue;
+            }
             tokio::select! {
-                changed = changes.changed() => if changed.is_err() { return; },
-                // A group has opened and may need bootstrapping, or has failed to open and needs a
-                // retry.
-                _ = openings.changed() => {}
-                // A group name may be free again.
-                _ = deletions.changed() => {}
-                // The meta group has started.
-                _ = phases.changed() => {}
+                _ = inputs.changed() => {}
                 () = cluster.pause(), if !bootstrapped => {}
             }
+        }
+    }
+
+    /// Opens the named shards from the number `first` on as they are published, without scanning the
+    /// other groups. Returns once anything else has changed since the scan of version `scanned`.
+    async fn open_new_shards(&self, inputs: &mut Inputs, scanned: Version, mut first: u32) {
+        while inputs.changed().await == Changed::StateOrOpenings {
+            let (state, version) = inputs.read(&self.cluster.meta);
+            if version != scanned {
+                return;
+            }
+            let examined = state.named_from(first).count();
+            let mut closed = self.closed(&state, state.named_from(first));
+            first = closed
+                .iter()
+                .filter_map(|(_, name)| name.shard())
+                .fold(state.named.next_published(), u32::min);
+            drop(state);
+
+            closed.retain(|(_, name)| !inputs.openings.borrow().contains(name));
+            if !closed.is_empty() {
+                self.replicas.open(closed).await;
+            }
+            pause_after_scan(Scan::Records, examined).await;
         }
     }
 
@@ -76,18 +156,22 @@ impl Placement {
         }
     }
 
-    /// Starts opening every closed group that is assigned to this node or stored on it.
-    async fn open_placed(&self, state: &MetaState) {
+    /// Returns the IDs and names of the `groups` that are closed, although they are assigned to this node
+    /// or stored on it.
+    fn closed<'a>(
+        &self,
+        state: &MetaState,
+        groups: impl Iterator<Item = (&'a GroupName, &'a GroupRecord)>,
+    ) -> Vec<(u64, GroupName)> {
         let cluster = &self.cluster;
-        let stored = self.inventory.stored();
         let deleting = self.replicas.watch_deleting().borrow().clone();
         let is_replayed = state.named.deletions() < self.inventory.deletions();
         let mut closed = Vec::new();
-        for (name, group) in &state.groups {
+        for (name, group) in groups {
             // This node may have deleted a named shard that a replayed state still lists.
             let may_be_deleted = is_replayed && state.named.is_published(group.id);
             let is_assigned = group.role(cluster.me()).is_some() && !may_be_deleted;
-            let is_here = is_assigned || stored.contains_key(&group.id);
+            let is_here = is_assigned || self.inventory.stores(group.id);
             let is_closed =
                 !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
             if is_here
@@ -98,7 +182,7 @@ impl Placement {
                 closed.push((group.id, name.clone()));
             }
         }
-        self.replicas.open(closed).await;
+        closed
     }
 
     /// Returns the IDs and names of this node's groups that existed before the cluster and are not

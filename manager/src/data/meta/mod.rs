@@ -104,12 +104,14 @@ impl Meta {
 
     /// Replaces the applied state with the state from a snapshot.
     pub fn install(&self, state: MetaState) {
-        self.revision.fetch_add(1, Ordering::Relaxed);
-        self.state.send_replace(Arc::new(state));
+        self.state.send_modify(|current| {
+            self.revision.fetch_add(1, Ordering::Relaxed);
+            *current = Arc::new(state);
+        });
     }
 
     /// Returns a number that rises with every change to the state, other than the creation and the
-    /// deletion of named shards.
+    /// deletion of named shards. It does not change while the state is borrowed from a receiver.
     pub(crate) fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
     }

@@ -25,7 +25,7 @@ use super::gauges::{GroupGauges, NodeGauges};
 use super::group_track::{GroupTrack, Seen};
 use super::host::Host;
 use super::link_watch::LinkWatch;
-use super::membership::standing_changes;
+use super::membership::{standing_changes, standings};
 use super::report::{LinkReport, NodeReport};
 use crate::group::GroupSample;
 use crate::node::group_table::GroupTable;
@@ -212,9 +212,10 @@ async fn watch_groups(watch: Arc<Watch>, every: Duration) {
 
 /// Emits events for changes to the applied state of the `meta` group.
 async fn watch_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
-    let mut known = Arc::clone(&changes.borrow_and_update());
+    // Do not keep the state itself, or the next command would have to copy it.
+    let mut known = standings(&changes.borrow_and_update());
     while changes.changed().await.is_ok() {
-        let now = Arc::clone(&changes.borrow_and_update());
+        let now = standings(&changes.borrow_and_update());
         for event in standing_changes(&known, &now, watch.transport.node_id().get()) {
             watch.events.raise(event);
         }
@@ -224,7 +225,8 @@ async fn watch_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>)
         };
         watch.check_formation(&*watched);
         drop(watched);
-        pause_after_scan(Scan::Status, known.groups.len()).await;
+        let groups = changes.borrow().groups.len();
+        pause_after_scan(Scan::Status, groups).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::marker::PhantomData;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use super::Set;
 use crate::{Error, Shard};
 
-/// The pause after a comparison, for each shard in the cluster. It keeps the comparisons to a small share
-/// of the CPU time while many shards are created.
+/// The pause after a comparison, for each shard that it has examined. It keeps the comparisons to a small
+/// share of the CPU time while many shards are deleted.
 const PAUSE_PER_SHARD: Duration = Duration::from_micros(20);
 
 /// A change to a set of [named shards](super::NamedShards).
@@ -50,7 +51,7 @@ impl<S> fmt::Debug for ShardEvent<S> {
 /// The changes to a set of named shards, from [`NamedShards::events`](super::NamedShards::events).
 ///
 /// A reader that falls behind misses only the shards that were both created and deleted meanwhile. If a
-/// name is used again, the deletion is reported before the creation. While shards come and go, events are
+/// name is used again, the deletion is reported before the creation. While shards are being deleted, events are
 /// reported in batches, with a delay of up to 0.2 s for every 10,000 shards.
 ///
 /// ```
@@ -81,7 +82,8 @@ impl<S> ShardEvents<S> {
             cluster: set.node.host().meta.changes(),
             set,
             known: BTreeMap::new(),
-            counts: (0, 0),
+            counts: Counts::default(),
+            next_published: 0,
             unreported: VecDeque::new(),
             paused_until: Instant::now(),
         };
@@ -131,9 +133,9 @@ struct Follower {
     cluster: watch::Receiver<Arc<MetaState>>,
     /// The name of each shard in the previous state, by number.
     known: BTreeMap<u32, String>,
-    /// The numbers of existing and of deleted shards in the previous state. A state with the same
-    /// numbers has the same shards.
-    counts: (usize, u64),
+    counts: Counts,
+    /// The lowest number that a new shard can have.
+    next_published: u32,
     /// The differences between the last two states.
     unreported: VecDeque<Difference>,
     paused_until: Instant,
@@ -147,7 +149,7 @@ impl Follower {
                     return Ok(difference);
                 }
                 sleep_until(self.paused_until).await;
-                let has_changed = |cluster: &Arc<MetaState>| counts_of(cluster) != self.counts;
+                let has_changed = |cluster: &Arc<MetaState>| Counts::of(cluster) != self.counts;
                 let cluster = tokio::select! {
                     biased;
                     reason = self.set.node.host().stopped.wait() => return Err(reason.clone()),
@@ -161,30 +163,49 @@ impl Follower {
     }
 
     fn compare(&mut self, cluster: &MetaState) {
-        self.counts = counts_of(cluster);
-        let shards = u32::try_from(cluster.named.count()).unwrap_or(u32::MAX);
-        self.paused_until = Instant::now() + PAUSE_PER_SHARD * shards;
-        self.known.retain(|&number, name| {
-            let exists = cluster.named.name(number).is_some();
-            if !exists {
-                self.unreported.push_back(Difference::Deleted(name.clone()));
-            }
-            exists
-        });
+        let previous = mem::replace(&mut self.counts, Counts::of(cluster));
+        let first_new = mem::replace(&mut self.next_published, cluster.named.next_published());
+        let mut examined = 0;
 
-        let set = self.set.name();
-        for (name, number) in cluster.named.numbers(set) {
-            if !self.known.contains_key(&number)
-                && let Some(group) = cluster.named_shard(set, name)
+        if self.counts.deleted != previous.deleted {
+            self.known.retain(|&number, name| {
+                examined += 1;
+                let exists = cluster.named.name(number).is_some();
+                if !exists {
+                    self.unreported.push_back(Difference::Deleted(name.clone()));
+                }
+                exists
+            });
+        }
+
+        let mut created = BTreeMap::new();
+        for (group, _) in cluster.named_from(first_new) {
+            examined += 1;
+            if group.family() == self.set.name()
+                && let Some(number) = group.shard()
+                && let Some(name) = cluster.named.name(number)
+                && self.known.insert(number, name.to_owned()).is_none()
             {
-                self.known.insert(number, name.to_owned());
-                self.unreported
-                    .push_back(Difference::Created(name.to_owned(), group));
+                created.insert(name, Difference::Created(name.to_owned(), group.clone()));
             }
         }
+        self.unreported.extend(created.into_values());
+        self.paused_until = Instant::now() + PAUSE_PER_SHARD * examined;
     }
 }
 
-fn counts_of(cluster: &MetaState) -> (usize, u64) {
-    (cluster.named.count(), cluster.named.deletions())
+/// The numbers of named shards in a cluster state. Two states with the same numbers have the same shards.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Counts {
+    existing: usize,
+    deleted: u64,
+}
+
+impl Counts {
+    fn of(cluster: &MetaState) -> Self {
+        Self {
+            existing: cluster.named.count(),
+            deleted: cluster.named.deletions(),
+        }
+    }
 }

@@ -173,6 +173,12 @@ impl NamedState {
         Some(number)
     }
 
+    /// Returns the lowest number that a shard can have if it is published later.
+    pub fn next_published(&self) -> u32 {
+        let first_pending = self.pending.keys().next().copied();
+        first_pending.unwrap_or(self.last_number.saturating_add(1))
+    }
+
     /// Returns the number of published shards.
     pub fn count(&self) -> usize {
         self.names.len()
@@ -265,6 +271,14 @@ impl MetaState {
     pub fn named_shards<'a>(&'a self, set: &'a str) -> impl Iterator<Item = (&'a str, GroupName)> {
         let shards = self.named.numbers(set);
         shards.map(|(name, number)| (name, GroupName::of_shard(set, number)))
+    }
+
+    /// Returns the groups of the named shards whose number is at least `first`.
+    pub fn named_from(&self, first: u32) -> impl Iterator<Item = (&GroupName, &GroupRecord)> {
+        self.named.sets.keys().flat_map(move |set| {
+            self.groups
+                .range(GroupName::of_shard(set, first)..=GroupName::of_shard(set, u32::MAX))
+        })
     }
 
     /// Returns whether `family` has groups that are not named shards.
