@@ -83,12 +83,11 @@ impl Rank {
                 )
             });
 
-        // The table counts a drained node as impaired.
-        let mut fitness = match table.fitness(node, id.get()) {
-            Fitness::Impaired if is_bridge => Fitness::Fit,
-            fitness => fitness,
+        let mut fitness = if is_bridge {
+            table.fitness_if_staying(node, id.get())
+        } else {
+            table.fitness(node, id.get())
         };
-
         // Clients must keep seeing the state that has answered them, so a replica that has missed a
         // dispute does not take over before a comparison has examined it.
         if doubt == Doubt::None && !is_source && serves_despite_dispute(state, table, group) {

@@ -267,6 +267,12 @@ impl Table {
     /// Returns the suitability of `node` as the leader of a group. This node's link to `node` does
     /// not count, because only the group's leader needs that link for a transfer.
     pub(crate) fn fitness(&self, node: u64, group: u64) -> Fitness {
+        self.fitness_if_staying(node, group)
+            .max(self.fitness_to_stay(node))
+    }
+
+    /// Works like [`fitness`](Self::fitness), but ignores that `node` may be about to stop.
+    pub(crate) fn fitness_if_staying(&self, node: u64, group: u64) -> Fitness {
         let is_slow = self
             .rows
             .get(&node)
@@ -276,7 +282,7 @@ impl Table {
             _ if is_slow => Fitness::Impaired,
             _ => Fitness::Fit,
         };
-        pace.max(self.fitness_to_hold(node, group))
+        pace.max(self.fitness_to_store(node, group))
     }
 
     /// Returns the suitability of `node` for keeping or receiving a replica of a group.
@@ -284,10 +290,22 @@ impl Table {
     /// A slow link or a backlog does not count. Either can pass within a second, and rebalancing would
     /// then copy back the replicas that it has just deleted.
     pub(crate) fn fitness_to_hold(&self, node: u64, group: u64) -> Fitness {
+        self.fitness_to_store(node, group)
+            .max(self.fitness_to_stay(node))
+    }
+
+    fn fitness_to_stay(&self, node: u64) -> Fitness {
+        if self.is_stopping(node) {
+            Fitness::Impaired
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    fn fitness_to_store(&self, node: u64, group: u64) -> Fitness {
         let of_node = match self.disk(node) {
             Disk::Stalled => Fitness::Unable,
             Disk::Low => Fitness::Impaired,
-            Disk::Working if self.is_stopping(node) => Fitness::Impaired,
             Disk::Working => Fitness::Fit,
         };
         let of_replica = match self.trouble(node, group) {
