@@ -64,6 +64,8 @@ enum Command {
     Plot(pages::Options),
     /// Compare `notes` with etcd, if installed: throughput, memory, disk usage and restart time.
     Etcd(etcd::Options),
+    /// Make the same comparison under another name, for the results with a large `--value-bytes`.
+    LargeValues(etcd::Options),
     /// Measure `kv` with 1 to 4,096 groups: start-up, idle cost, throughput and failover.
     Groups(groups::Options),
     /// Compare the write throughput of a `Node` with the same state machine on the manager.
@@ -119,7 +121,7 @@ fn main() -> ExitCode {
 
 async fn run(command: Command, json: bool) -> Result<(), Failure> {
     let report = match command {
-        Command::Etcd(options) => etcd::run(options).await,
+        Command::Etcd(options) | Command::LargeValues(options) => etcd::run(options).await,
         Command::Groups(options) => groups::run(options).await,
         Command::Throughput(options) => throughput::run(options).await,
         Command::Features(options) => features::run(options).await,

@@ -20,11 +20,16 @@ const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
 /// published figures take about 16 minutes on two idle cores.
-pub(crate) const PLAN: [(&str, &str, &str); 13] = [
+pub(crate) const PLAN: [(&str, &str, &str); 14] = [
     (
         "etcd",
         "--groups 1,16,256 --clients 64,256 --seconds 3 --rounds 5",
         "--groups 1,16,256 --clients 64,256 --seconds 0.1 --rounds 1 --stored 256",
+    ),
+    (
+        "large-values",
+        "--value-bytes 65536 --groups 1,16 --clients 64 --stored 1000 --seconds 1 --rounds 5",
+        "--value-bytes 65536 --groups 1 --clients 4 --stored 16 --seconds 0.1 --rounds 1",
     ),
     (
         "groups",
