@@ -125,7 +125,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in 1..=3 {
         nodes.insert(id, start(&authority, id).await?);
     }
-    // Add each node to every roster, which both gives its address and allows it to connect.
+    // Add each node to every roster, which both gives its address and allows it to connect. An
+    // application that knows its addresses passes the roster to the transport's builder instead.
     for here in nodes.values() {
         for there in nodes.values() {
             let address = there.transport.local_addr().ok_or("no address")?;

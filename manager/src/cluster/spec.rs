@@ -61,10 +61,9 @@ impl ClusterSpec {
     /// Sets this node's [zone](crate::zones), or leaves the recorded zone unchanged if `zone` is
     /// `None`.
     ///
-    /// The node records the zone in the cluster when it first starts with this value. During a
-    /// rolling upgrade, it waits until every node supports zones. A zone that is set later with
-    /// [`RaftManager::set_zone`](crate::RaftManager::set_zone) stays in effect until the value here
-    /// changes.
+    /// The node records the zone in the cluster when it first starts with this value. A zone that is
+    /// set later with [`RaftManager::set_zone`](crate::RaftManager::set_zone) stays in effect until the
+    /// value here changes.
     pub fn in_zone(mut self, zone: impl Into<Option<Zone>>) -> Self {
         self.zone = zone.into();
         self
