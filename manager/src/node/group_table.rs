@@ -31,6 +31,8 @@ struct Groups {
     /// The running groups that are not resting.
     active: BTreeMap<GroupName, Arc<dyn GroupOperations>>,
     counts: GroupCounts,
+    /// The number of running groups that have been removed.
+    removals: u64,
     stopping: bool,
 }
 
@@ -79,6 +81,7 @@ impl Groups {
         if let Some(slot) = self.by_name.remove(name) {
             if slot.hosted.is_some() {
                 self.counts.all -= 1;
+                self.removals += 1;
             }
             self.names.remove(&slot.id);
         }
@@ -215,6 +218,11 @@ impl GroupTable {
             .by_name
             .get(name)
             .is_some_and(|slot| slot.hosted.is_some())
+    }
+
+    /// Returns a number that rises whenever a running group is removed.
+    pub(crate) fn removals(&self) -> u64 {
+        self.groups().removals
     }
 
     pub(crate) fn counts(&self) -> GroupCounts {

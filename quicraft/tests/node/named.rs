@@ -207,6 +207,34 @@ async fn node_that_was_down_learns_of_creations_and_deletions() {
 }
 
 #[tokio::test]
+async fn node_that_was_cut_off_opens_the_shards_that_it_has_missed() {
+    let mut cluster = cluster(3).await;
+    let set = tenants(cluster.node(1));
+    set.create("first").await.unwrap();
+    expect_groups(&cluster, 1).await;
+    cluster.partition([3]);
+    for name in ["a", "b"] {
+        set.create(name).await.unwrap();
+    }
+    cluster.heal();
+    expect_groups(&cluster, 3).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn stopped_shard_is_opened_again_when_another_is_created() {
+    let cluster = cluster(1).await;
+    let set = tenants(cluster.node(1));
+    let stopped = set.create("stopped").await.unwrap();
+    set.create("second").await.unwrap();
+    let manager = cluster.node(1).manager();
+    manager.stop_group(stopped.name()).await.unwrap();
+    set.create("third").await.unwrap();
+    expect_groups(&cluster, 3).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn leaders_of_new_shards_are_spread() {
     let cluster = cluster(3).await;
     let set = tenants(cluster.node(1));

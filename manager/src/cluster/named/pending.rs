@@ -1,7 +1,7 @@
 //! Opens and bootstraps the pending shards of this node, and abandons those that nobody waits for.
 //!
 //! The placement opens all other groups, and deletes abandoned shards like any other deleted group.
-//! It scans all groups, so it pauses for too long to open a shard that a caller is waiting for.
+//! It pauses after each scan of all groups, which is too long for a caller that waits for a shard.
 
 use std::collections::BTreeSet;
 use std::future::ready;

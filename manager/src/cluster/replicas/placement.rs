@@ -16,7 +16,7 @@ use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::records::inventory::Inventory;
 use crate::data::config::ASK_TIMEOUT;
-use crate::data::meta::{GroupRecord, Meta, MetaState};
+use crate::data::meta::{GroupRecord, MetaState};
 use crate::group::Left;
 use crate::node::directory::Phase;
 use crate::node::many::{Scan, pause_after_scan, scan_interval};
@@ -29,7 +29,7 @@ pub(in crate::cluster) struct Placement {
     pub(in crate::cluster) replicas: Arc<Replicas>,
 }
 
-/// Everything that the placement depends on.
+/// The changes that wake the placement.
 struct Inputs {
     states: watch::Receiver<Arc<MetaState>>,
     /// A group that has opened may need bootstrapping, and one that has failed to open needs a retry.
@@ -47,21 +47,23 @@ enum Changed {
     Other,
 }
 
-/// Identifies a meta state, apart from the named shards that have been created.
+/// Identifies the meta state and the running groups, apart from the named shards that have been created.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
     revision: u64,
-    deletions: u64,
+    deleted_shards: u64,
+    stopped_groups: u64,
 }
 
 impl Inputs {
-    /// Returns the state of `meta`, and marks it and the openings as seen.
-    fn read(&mut self, meta: &Meta) -> (Arc<MetaState>, Version) {
+    /// Returns the meta state, and marks it and the openings as seen.
+    fn read(&mut self, cluster: &Cluster) -> (Arc<MetaState>, Version) {
         self.openings.mark_unchanged();
         let state = self.states.borrow_and_update();
         let version = Version {
-            revision: meta.revision(),
-            deletions: state.named.deletions(),
+            revision: cluster.meta.revision(),
+            deleted_shards: state.named.deletions(),
+            stopped_groups: cluster.local.table.removals(),
         };
         (Arc::clone(&state), version)
     }
@@ -91,7 +93,7 @@ impl Placement {
         };
         let mut bootstrap = GroupBootstrap::new(cluster);
         loop {
-            let (state, version) = inputs.read(&cluster.meta);
+            let (state, version) = inputs.read(cluster);
             inputs.deletions.mark_unchanged();
             inputs.phases.mark_unchanged();
             let mut bootstrapped = true;
@@ -108,13 +110,12 @@ impl Placement {
                 bootstrapped = bootstrap.run(&state).await;
             }
             let groups = state.groups.len();
-            let has_named_shards = state.named.is_used();
-            let first_new = state.named.next_published();
+            let first_new = state.named.lowest_publishable();
             // Release the state before waiting, so that the next change does not have to copy it.
             drop(state);
             pause_after_scan(Scan::Records, groups).await;
 
-            if were_all_open && bootstrapped && has_named_shards {
+            if were_all_open && bootstrapped {
                 self.open_new_shards(&mut inputs, version, first_new).await;
                 continue;
             }
@@ -129,16 +130,17 @@ impl Placement {
     /// other groups. Returns once anything else has changed since the scan of version `scanned`.
     async fn open_new_shards(&self, inputs: &mut Inputs, scanned: Version, mut first: u32) {
         while inputs.changed().await == Changed::StateOrOpenings {
-            let (state, version) = inputs.read(&self.cluster.meta);
+            let (state, version) = inputs.read(&self.cluster);
             if version != scanned {
                 return;
             }
             let examined = state.named_from(first).count();
             let mut closed = self.closed(&state, state.named_from(first));
+            // Examine a closed shard again until it runs, so that a failed opening is retried.
             first = closed
                 .iter()
                 .filter_map(|(_, name)| name.shard())
-                .fold(state.named.next_published(), u32::min);
+                .fold(state.named.lowest_publishable(), u32::min);
             drop(state);
 
             closed.retain(|(_, name)| !inputs.openings.borrow().contains(name));

@@ -51,8 +51,8 @@ impl<S> fmt::Debug for ShardEvent<S> {
 /// The changes to a set of named shards, from [`NamedShards::events`](super::NamedShards::events).
 ///
 /// A reader that falls behind misses only the shards that were both created and deleted meanwhile. If a
-/// name is used again, the deletion is reported before the creation. While shards are being deleted, events are
-/// reported in batches, with a delay of up to 0.2 s for every 10,000 shards.
+/// name is used again, the deletion is reported before the creation. After a deletion or a failed creation,
+/// the next events are delayed by up to 0.2 s for every 10,000 shards.
 ///
 /// ```
 /// use quicraft::{Error, NamedShards, ShardEvent};
@@ -83,7 +83,7 @@ impl<S> ShardEvents<S> {
             set,
             known: BTreeMap::new(),
             counts: Counts::default(),
-            next_published: 0,
+            lowest_publishable: 0,
             unreported: VecDeque::new(),
             paused_until: Instant::now(),
         };
@@ -135,7 +135,7 @@ struct Follower {
     known: BTreeMap<u32, String>,
     counts: Counts,
     /// The lowest number that a new shard can have.
-    next_published: u32,
+    lowest_publishable: u32,
     /// The differences between the last two states.
     unreported: VecDeque<Difference>,
     paused_until: Instant,
@@ -164,7 +164,10 @@ impl Follower {
 
     fn compare(&mut self, cluster: &MetaState) {
         let previous = mem::replace(&mut self.counts, Counts::of(cluster));
-        let first_new = mem::replace(&mut self.next_published, cluster.named.next_published());
+        let first_new = mem::replace(
+            &mut self.lowest_publishable,
+            cluster.named.lowest_publishable(),
+        );
         let mut examined = 0;
 
         if self.counts.deleted != previous.deleted {

@@ -174,7 +174,7 @@ impl NamedState {
     }
 
     /// Returns the lowest number that a shard can have if it is published later.
-    pub fn next_published(&self) -> u32 {
+    pub fn lowest_publishable(&self) -> u32 {
         let first_pending = self.pending.keys().next().copied();
         first_pending.unwrap_or(self.last_number.saturating_add(1))
     }

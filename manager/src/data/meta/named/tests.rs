@@ -204,6 +204,21 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
 
 proptest! {
     #[test]
+    fn shards_are_published_only_from_the_lowest_publishable_number(
+        commands in prop::collection::vec(any_command(), 0..60),
+    ) {
+        let mut state = cluster();
+        for command in &commands {
+            let before = state.clone();
+            state.apply(command).unwrap();
+            let is_new = |(name, _): &(&GroupName, &GroupRecord)| !before.groups.contains_key(name);
+            let candidates = state.named_from(before.named.lowest_publishable());
+            prop_assert!(candidates.filter(is_new).eq(state.groups.iter().filter(is_new)));
+            prop_assert!(state.named.lowest_publishable() >= before.named.lowest_publishable());
+        }
+    }
+
+    #[test]
     fn deleted_shard_stays_deleted_and_every_name_has_one_group(
         commands in prop::collection::vec(any_command(), 0..60),
     ) {
