@@ -195,6 +195,20 @@ async fn data_is_refused_only_while_the_voters_with_space_are_not_a_majority() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn drained_node_that_bridges_a_partition_keeps_leading_with_a_low_disk() {
+    let cluster = ManagedCluster::formed(super::zones::adaptive("", 3, 1)).await;
+    let (_disk, free) = disk_on(&cluster, 2);
+    let is_forced = false;
+    let drain = cluster.manager(2).drain_node(2, is_forced, soon());
+    drain.await.unwrap();
+    cluster.cut(1, 3);
+    until!(10 * SECOND, cluster.leader_of(0) == Some(2));
+    free.store(99, Ordering::Relaxed);
+    sleep(20 * SECOND).await;
+    assert_eq!(cluster.leader_of(0), Some(2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn almost_full_node_stores_entries_only_while_it_is_needed() {
     let mut cluster = led_by(3).await;
     let (free, one, three) = (

@@ -67,7 +67,11 @@ fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperat
         let has_trouble = table
             .trouble(me, id)
             .is_some_and(|trouble| trouble != Trouble::Behind);
-        let leaves_for_drain = || is_drained && state.operations.rebuild_in(group.name()).is_none();
+        let leaves_for_drain = || {
+            is_drained
+                && state.operations.rebuild_in(group.name()).is_none()
+                && !Rank::of(&state, &table, group.name(), group.id(), me).is_bridge
+        };
         let is_unfit = has_trouble || table.disk(me) == Disk::Stalled || leaves_for_drain();
         if !is_unfit && table.doubt(me, id) == Doubt::None {
             continue;
