@@ -343,6 +343,19 @@ async fn leader_that_has_become_slow_is_replaced_once() {
     assert_eq!(cluster.terms(), terms);
 }
 
+#[tokio::test(start_paused = true)]
+async fn follower_that_becomes_slow_does_not_wake_its_leader() {
+    let cluster = sleeping(1, 2 * MS).await;
+    sleep(30 * SECOND).await;
+    let [leader, second, third] = cluster.roles().await;
+    cluster.set_round_trip(leader, third, 100 * MS);
+    cluster.set_round_trip(second, third, 100 * MS);
+    for _ in 0..500 {
+        sleep(10 * MS).await;
+        assert!(cluster.replica(leader).sample().asleep);
+    }
+}
+
 /// The writes would fill a path of 2 Mbit/s, so their queue could explain a few late probes.
 #[tokio::test(start_paused = true)]
 async fn slow_leader_is_replaced_despite_large_writes() {

@@ -37,6 +37,16 @@ fn voter_that_is_passed_over_only_for_its_zone_needs_no_later_plan() {
     assert!(!group.can_use_every_voter());
 }
 
+#[test]
+fn largest_set_of_shards_is_spread_with_the_fewest_transfers() {
+    let groups: Vec<_> = (0..65_535).map(|number| group(number, 1, 1..=3)).collect();
+    let plan = super::balance(&groups);
+    for node in [2, 3] {
+        let received = plan.iter().filter(|step| step.to == node);
+        assert_eq!(received.count(), groups.len() / 3);
+    }
+}
+
 fn nobody() -> BTreeSet<u64> {
     BTreeSet::new()
 }
