@@ -65,7 +65,7 @@ where
         }
         drop(raft);
 
-        signals.wake_on_request(next.wakes_on_use);
+        signals.wake_on_use(next.wakes_on_use);
         if next.wakes_on_use && signals.last_request() != requested {
             continue;
         }

@@ -22,7 +22,7 @@ use super::lateness::{Lateness, Load, Traffic};
 use super::limits::{IDLE_ELECTION_INTERVAL, PROBE_TIMEOUT};
 use super::line::{Exchange, Line, LineReport, LinkQueues, OwnLine, are_most_clear};
 use super::roles::{Changes, Cursor, OwnRoles, PeerRoles};
-use super::wakeups::Wakeups;
+use super::wakeups::{Wakeups, notify_of_slow_leader};
 use super::{PeerView, Role, Signals};
 use crate::data::config::PROBES;
 use crate::requests::forward::encoded;
@@ -355,6 +355,22 @@ impl Probes {
         None
     }
 
+    /// Notifies the groups that a peer may lead that it has turned slow. They need no notice of its
+    /// recovery, because a follower that campaigns has a timer.
+    fn notify_followers(&self, probe: &PeerProbe) {
+        let led: Option<Vec<_>> = probe
+            .state()
+            .roles
+            .as_ref()
+            .map(|roles| roles.led().collect());
+        let groups = lock(&self.groups);
+        let followers: Vec<_> = match led {
+            Some(led) => led.iter().filter_map(|group| groups.get(group)).collect(),
+            None => groups.values().collect(),
+        };
+        notify_of_slow_leader(&followers);
+    }
+
     /// Applies `change` to the state of a peer, and wakes the groups that it affects. Returns `None`
     /// if no group needs the peer any longer.
     fn update(
@@ -380,20 +396,14 @@ impl Probes {
         let mut affected = change(&mut probed);
         let alive = probed.detector.is_alive();
         let timeout = probed.detector.timeout();
-        if alive != was_alive {
-            affected = Affected::All;
-        } else if slow != was_slow
-            && let Affected::Only(groups) = &mut affected
-        {
-            // A slow peer matters only to its followers. Waking the other groups would add load just
-            // when the nodes are short of CPU time.
-            match &probed.roles {
-                Some(roles) => groups.extend(roles.led()),
-                None => affected = Affected::All,
-            }
-        }
         drop(probed);
 
+        if alive != was_alive {
+            affected = Affected::All;
+        }
+        if slow && !was_slow {
+            self.notify_followers(&probe);
+        }
         if alive != was_alive || slow != was_slow {
             tracing::debug!(
                 target: "quicraft::timing",

@@ -23,8 +23,8 @@ pub(crate) struct Signals {
     peer_changes: AtomicU64,
     /// Whether the task has yet to be woken for a change in a peer.
     is_deferred: AtomicBool,
-    /// Whether the next request has to wake the task.
-    wakes_on_request: AtomicBool,
+    /// Whether the next request or message has to wake the task.
+    wakes_on_use: AtomicBool,
     /// Whether any task may be waiting for `disturbance`.
     is_observed: AtomicBool,
     disturbance: Arc<Notify>,
@@ -39,7 +39,7 @@ impl Signals {
             heard: AtomicU64::new(0),
             peer_changes: AtomicU64::new(0),
             is_deferred: AtomicBool::new(false),
-            wakes_on_request: AtomicBool::new(false),
+            wakes_on_use: AtomicBool::new(false),
             is_observed: AtomicBool::new(false),
             disturbance: Arc::default(),
         }
@@ -48,17 +48,21 @@ impl Signals {
     /// Records a proposal or a read.
     pub(crate) fn record_request(&self) {
         self.stamp(&self.requested);
-        self.disturb();
-        if take_flag(&self.wakes_on_request) {
-            self.wake();
-        }
+        self.record_use();
         self.wake_if_deferred();
     }
 
     /// Records a message from a leader.
     pub(crate) fn record_message(&self) {
         self.stamp(&self.heard);
+        self.record_use();
+    }
+
+    fn record_use(&self) {
         self.disturb();
+        if take_flag(&self.wakes_on_use) {
+            self.wake();
+        }
     }
 
     /// Completes the futures that [`Self::disturbed`] has returned.
@@ -112,10 +116,10 @@ impl Signals {
         self.peer_changes.load(Relaxed)
     }
 
-    /// Sets whether the next request wakes the task. To miss no request, enable this before calling
-    /// [`Self::last_request`].
-    pub(crate) fn wake_on_request(&self, enabled: bool) {
-        self.wakes_on_request.store(enabled, SeqCst);
+    /// Sets whether the next request or message wakes the task. To miss no request, enable this before
+    /// calling [`Self::last_request`].
+    pub(crate) fn wake_on_use(&self, enabled: bool) {
+        self.wakes_on_use.store(enabled, SeqCst);
     }
 
     pub(crate) fn wake(&self) {

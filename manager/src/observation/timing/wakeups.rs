@@ -55,6 +55,18 @@ impl Wakeups {
     }
 }
 
+/// Notifies `groups` that their leader has turned slow. If there are many, each is woken only once it is
+/// used. Elections in thousands of idle groups would gain nothing, and make further nodes slow.
+pub(super) fn notify_of_slow_leader(groups: &[&Arc<Signals>]) {
+    for signals in groups {
+        if groups.len() <= WOKEN_TOGETHER_MAX {
+            signals.wake();
+        } else {
+            signals.wake_on_use(true);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -76,6 +88,26 @@ mod tests {
         let groups = idle_groups(WOKEN_TOGETHER_MAX);
         assert!(!Wakeups::default().notify(groups.iter()));
         assert_eq!(count_woken(&groups), WOKEN_TOGETHER_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_groups_learn_of_a_slow_leader_only_once_they_are_used() {
+        let groups = idle_groups(WOKEN_TOGETHER_MAX + 1);
+        let followers: Vec<_> = groups.iter().collect();
+        notify_of_slow_leader(&followers[1..]);
+        assert_eq!(count_woken(&groups), WOKEN_TOGETHER_MAX);
+
+        notify_of_slow_leader(&followers);
+        assert_eq!(count_woken(&groups), 0);
+        groups[0].record_request();
+        groups[1].record_message();
+        assert_eq!(count_woken(&groups), 2);
+
+        // A failure still wakes them all.
+        let wakeups = Wakeups::default();
+        assert!(wakeups.notify(groups.iter()));
+        wakeups.run().await;
+        assert_eq!(count_woken(&groups), groups.len());
     }
 
     #[tokio::test(start_paused = true)]
