@@ -8,13 +8,13 @@
 //! show that a log is incomplete, so such a node keeps the data of the groups that it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard};
 
 use quicraft_transport::internal::{StoppedIncarnation, lock};
 use quicraft_transport::{IncarnationError, RestoreState, TransportHandle};
 
 use super::files::{self, FileError, GROUPS, KeepError, keep};
+use super::stored_groups::StoredGroups;
 use super::unfinished_restore;
 use crate::GroupName;
 use crate::cluster::Cluster;
@@ -64,8 +64,8 @@ pub(in crate::cluster) struct Record {
     /// The epoch (run number) of the process that wrote the record, or 0 if an earlier run may have
     /// left groups without recording them.
     epoch: u64,
-    /// The groups for which the application may have data, by ID.
-    pub(in crate::cluster) stored: BTreeMap<u64, GroupName>,
+    /// The groups for which the application may have data.
+    pub(in crate::cluster) stored: StoredGroups,
     /// The groups that the node has left and not fully rejoined, by ID. Deleted groups stay in the
     /// map, because a restart can replay a meta state from before the deletion. For named shards,
     /// `deletions` serves that purpose in constant space.
@@ -83,31 +83,20 @@ impl Record {
         let count = self.left.len();
         self.left.retain(|&id, _| {
             let is_deleted = named_number(id).is_some_and(|number| state.named.is_deleted(number));
-            !is_deleted || self.stored.contains_key(&id)
+            !is_deleted || self.stored.contains(id)
         });
         if self.left.len() < count {
             self.deletions = self.deletions.max(state.named.deletions());
         }
     }
 
-    /// Serializes the record: one line for the epoch, then one for each group. Consecutive named shards
-    /// share a line, because the file is written whenever one is created or deleted.
+    /// Serializes the record: one line for the epoch, then one for each group or range of named shards.
     fn text(&self) -> String {
         let mut lines = vec![self.epoch.to_string()];
-        let mut ranges = Vec::<(&str, RangeInclusive<u32>)>::new();
-        for (&group, name) in &self.stored {
-            let Some(number) = name.shard().filter(|&number| named_id(number) == group) else {
-                lines.push(format!("stored {group} {name}"));
-                continue;
-            };
-            match ranges.last_mut() {
-                Some((set, range)) if range.end() + 1 == number && *set == name.family() => {
-                    *range = *range.start()..=number;
-                }
-                _ => ranges.push((name.family(), number..=number)),
-            }
+        for (group, name) in self.stored.others() {
+            lines.push(format!("stored {group} {name}"));
         }
-        for (set, range) in ranges {
+        for (range, set) in self.stored.named() {
             lines.push(format!("named {set} {} {}", range.start(), range.end()));
         }
         for (group, floor) in &self.left {
@@ -152,13 +141,10 @@ impl Record {
         let (first, last) = range.split_once(' ')?;
         let numbers = first.parse::<u32>().ok()?..=last.parse().ok()?;
         // Shards that are still being deleted come on top of the limit.
-        if numbers.size_hint().0 > 2 * NAMED_SHARDS_MAX {
+        if numbers.is_empty() || numbers.size_hint().0 > 2 * NAMED_SHARDS_MAX {
             return None;
         }
-        for number in numbers {
-            let name = GroupName::of_shard(set.family(), number);
-            self.stored.insert(named_id(number), name);
-        }
+        self.stored.insert_named(&set, numbers);
         Some(())
     }
 }
@@ -200,7 +186,7 @@ impl Inventory {
     /// Records that this node no longer opens a group, but still has its data.
     pub(in crate::cluster) fn retain(&self, id: u64, name: GroupName) {
         lock(&self.retained).insert(id, name);
-        self.record().stored.remove(&id);
+        self.record().stored.remove(id);
     }
 
     /// Returns the groups that `state` has deleted, and whose data this node has [retained](Self::retain). Each
@@ -228,7 +214,7 @@ impl Inventory {
 
     /// Returns the groups for which the application may have local data, by ID.
     pub(in crate::cluster) fn stored(&self) -> BTreeMap<u64, GroupName> {
-        self.record().stored.clone()
+        self.record().stored.all()
     }
 
     /// Returns the deleted groups of `state` that this node may store without knowing it, because it
@@ -262,7 +248,7 @@ impl Inventory {
 
     /// Returns whether the application may have local data for `group`.
     pub(in crate::cluster) fn stores(&self, group: u64) -> bool {
-        self.record().stored.contains_key(&group)
+        self.record().stored.contains(group)
     }
 
     /// Applies `change`, and writes the record if it differs from the one on disk.
@@ -337,14 +323,14 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     if record.left.contains_key(&group) {
         return true;
     }
-    is_behind && record.stored.contains_key(&group)
+    is_behind && record.stored.contains(group)
 }
 
 /// Returns the groups for which a stopped node may have data, by ID.
 pub(crate) fn stored_groups(
     directory: &StoppedIncarnation,
 ) -> Result<BTreeMap<u64, GroupName>, FileError> {
-    Ok(record_of(directory)?.stored)
+    Ok(record_of(directory)?.stored.all())
 }
 
 /// Returns the IDs of the groups that a stopped node has left and not fully rejoined.
@@ -370,7 +356,7 @@ pub(crate) fn reset_inventory(
     directory.remove(files::RESTORE)?;
     directory.remove(CONTRADICTED_FILE)?;
     // The node still has to delete any group that it stored and that has been deleted since.
-    let mut stored = stored_groups(directory)?;
+    let mut stored = record_of(directory)?.stored;
     stored.extend(groups);
     let record = Record {
         epoch: directory.epoch(),
@@ -390,13 +376,13 @@ mod tests {
 
     #[test]
     fn record_round_trips() {
+        let mut stored = StoredGroups::default();
+        stored.insert(9, GroupName::parse("orders/1").unwrap());
+        stored.extend([1, 2, 3, 5].map(|number| named("a", number)));
+        stored.extend([4, u32::MAX].map(|number| named("b", number)));
         let full = Record {
             epoch: 3,
-            stored: [(9, GroupName::parse("orders/1").unwrap())]
-                .into_iter()
-                .chain([1, 2, 3, 5].map(|number| named("a", number)))
-                .chain([4, u32::MAX].map(|number| named("b", number)))
-                .collect(),
+            stored,
             left: BTreeMap::from([(7, String::new()), (9, "0a1b".to_owned())]),
             deletions: 6,
         };
@@ -417,6 +403,7 @@ mod tests {
             "3\nstored 7 X\n",
             "3\ngone 7 0a\n",
             "3\nnamed a 7\n",
+            "3\nnamed a 7 6\n",
             "3\nnamed a 1 4000000000\n",
         ] {
             assert_eq!(Record::parse(damaged), None, "{damaged:?}");

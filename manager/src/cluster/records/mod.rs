@@ -4,4 +4,5 @@ pub(super) mod files;
 pub(super) mod inventory;
 pub(super) mod journal;
 pub(super) mod release_history;
+mod stored_groups;
 pub(super) mod unfinished_restore;

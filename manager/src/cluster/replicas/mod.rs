@@ -489,7 +489,7 @@ impl Replicas {
         cluster.local.findings.forget(GroupId::new(id)).await;
         // If this fails, the next incarnation deletes the group again.
         let forgotten = self.inventory.update(|record| {
-            record.stored.remove(&id);
+            record.stored.remove(id);
             record.forget_deleted(&cluster.meta.state());
         });
         // The inventory has recorded the departure, so an empty log is no longer a sign of a loss.

@@ -66,7 +66,7 @@ async fn catch_up(cluster: &Cluster, inventory: &Inventory) {
             // after the copy was taken.
             let mark_as_left = |record: &mut Record| {
                 for id in other_groups(cluster, &state) {
-                    if !record.stored.contains_key(&id) {
+                    if !record.stored.contains(id) {
                         record.left.insert(id, UNKNOWN_FLOOR.to_owned());
                     }
                 }
