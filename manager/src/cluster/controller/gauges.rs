@@ -1,13 +1,14 @@
 //! Publishes the gauges that describe the cluster state.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use metrics::Gauge;
 use tokio::time::Instant;
 
 use crate::MetaState;
 use crate::node::directory::Progress;
-use crate::node::many::Scan;
+use crate::node::many::scan_interval;
 
 /// The gauges of the cluster state.
 pub(super) struct StateGauges {
@@ -38,7 +39,7 @@ impl StateGauges {
             return;
         }
         self.published = Arc::downgrade(state);
-        self.paused_until = now + Scan::Status.pause(state.groups.len());
+        self.paused_until = now + scan_interval(Duration::ZERO, state.groups.len());
 
         if let Some(replication) = &state.replication {
             self.replica_moves

@@ -14,7 +14,6 @@ use quicraft_transport::TransportHandle;
 use quicraft_transport::internal::lock;
 use quicraft_transport::internal::task::OwnedTask;
 use tokio::sync::Notify;
-use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -31,7 +30,7 @@ use crate::group::GroupSample;
 use crate::node::group_table::GroupTable;
 use crate::node::many::{Scan, pause_after_scan};
 use crate::raft_config::TimingWarning;
-use crate::{GroupName, GroupOperations, Meta, MetaState};
+use crate::{GroupName, GroupOperations, Meta};
 
 /// The parts of a manager that the watcher reads.
 pub(crate) trait Watched: Send + Sync {
@@ -161,7 +160,7 @@ impl Watcher {
     /// Starts watching the `meta` group's applied state. Only the first call has an effect.
     pub(crate) fn follow(&self, meta: &Meta) {
         if self.watch.meta.set(meta.clone()).is_ok() {
-            self.spawn(watch_cluster(Arc::clone(&self.watch), meta.changes()));
+            self.spawn(watch_cluster(Arc::clone(&self.watch), meta.clone()));
         }
     }
 
@@ -211,10 +210,17 @@ async fn watch_groups(watch: Arc<Watch>, every: Duration) {
 }
 
 /// Emits events for changes to the applied state of the `meta` group.
-async fn watch_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
+async fn watch_cluster(watch: Arc<Watch>, meta: Meta) {
+    let mut changes = meta.changes();
+    let mut revision = meta.revision();
     // Do not keep the state itself, or the next command would have to copy it.
     let mut known = standings(&changes.borrow_and_update());
     while changes.changed().await.is_ok() {
+        // A named shard already serves when it is published, so the cluster stays formed.
+        let previous = std::mem::replace(&mut revision, meta.revision());
+        if revision == previous {
+            continue;
+        }
         let now = standings(&changes.borrow_and_update());
         for event in standing_changes(&known, &now, watch.transport.node_id().get()) {
             watch.events.raise(event);
