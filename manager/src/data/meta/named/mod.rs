@@ -176,7 +176,7 @@ impl NamedState {
     /// Returns the lowest number that a shard can have if it is published later.
     pub fn lowest_publishable(&self) -> u32 {
         let first_pending = self.pending.keys().next().copied();
-        first_pending.unwrap_or(self.last_number.saturating_add(1))
+        first_pending.unwrap_or_else(|| self.last_number.saturating_add(1))
     }
 
     /// Returns the number of published shards.
