@@ -244,3 +244,26 @@ async fn repair_waits_for_the_links_of_a_dead_node_but_not_of_a_running_one() {
     let manager = cluster.manager(1);
     manager.plan_repair(&lost, None, soon()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn drain_does_not_move_a_leader_again_after_the_node_has_resigned() {
+    let mut spec = super::zones::adaptive("", 3, 120);
+    spec.manager.drain_timeout = SECOND;
+    let cluster = ManagedCluster::formed(spec).await;
+    cluster.switch.set_round_trip(200 * MS);
+    sleep(30 * SECOND).await;
+    let terms = || {
+        let groups = cluster.manager(1).group_status().into_iter();
+        groups.map(|group| group.term.parse::<u64>().unwrap())
+    };
+    let before = terms();
+
+    let is_forced = false;
+    let drain = cluster.manager(1).drain_node(3, is_forced, soon());
+    let moves = drain.await.unwrap();
+    assert!(moves.iter().all(|group| group.result.is_ok()), "{moves:?}");
+    until!((0..120).all(|shard| cluster.leader_of(shard).is_some_and(|leader| leader != 3)));
+    // Only the four transfers that are in flight can coincide with the resignation.
+    let moved_twice = terms().zip(before).filter(|(now, before)| now - before > 1);
+    assert!(moved_twice.count() <= 4);
+}

@@ -2,6 +2,7 @@
 //! stops.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quicraft_transport::internal::chance;
@@ -13,7 +14,7 @@ use crate::data::config::{DRAIN_PARALLELISM, RETRY_MAX, RETRY_MIN};
 use crate::plan::leaders::{self as plan, LedGroup};
 use crate::requests::control::at_most;
 use crate::requests::forward::GroupClient;
-use crate::{GroupName, GroupResult, OperationError};
+use crate::{GroupName, GroupResult, OperationError, Transferred};
 
 /// The progress of moving all leaders off one node: the known leader of each group, and each
 /// group's result so far.
@@ -123,6 +124,7 @@ impl Drain<'_> {
             .into_iter()
             .map(|step| (step.group, step.to))
             .collect();
+        let from = self.node;
         let concurrency = DRAIN_PARALLELISM;
         let transfers =
             leaders
@@ -130,6 +132,13 @@ impl Drain<'_> {
                 .each_remaining(led, concurrency, |Observed { client, progress }| {
                     let successor = successors.get(client.name()).copied();
                     async move {
+                        // The node also resigns by itself, and may have chosen another successor.
+                        if let Some(to) = leaders.local_leader(client.name())
+                            && to != from
+                        {
+                            let took = Duration::ZERO;
+                            return Ok(Transferred { from, to, took });
+                        }
                         let Some(successor) = successor else {
                             return Err(leaders.no_successor(client.name(), &progress));
                         };

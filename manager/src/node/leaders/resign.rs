@@ -5,9 +5,10 @@
 //! A replica counts as stuck once it has been behind in applying committed entries for more than
 //! twice `health_grace`. A slow or lossy link can delay the resignation.
 
+use std::future::ready;
 use std::sync::{Arc, Weak};
 
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::GroupOperations;
@@ -42,13 +43,19 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
             continue;
         }
 
-        let deadline = Instant::now() + TRANSFER_TIMEOUT;
-        let transfers = successors(&local, is_drained).into_iter();
+        // A troubled node starts all transfers together, because with a stalled disk it cannot learn the
+        // outcome of any. Otherwise, thousands of concurrent elections would overload the cluster.
+        let concurrency = (!local.peers.is_troubled()).then_some(local.config.parallelism);
+        let transfers = successors(&local, is_drained);
         drop(local);
-        // Run the transfers concurrently, because a stalled node cannot learn the outcome of a
-        // transfer until its disk has stored the new leader's vote. A failed transfer is retried
-        // for as long as the problem lasts.
-        join_all(transfers.map(async |(group, to)| group.transfer(to, deadline).await)).await;
+        // A transfer that has failed or has not begun is retried for as long as the problem lasts.
+        let round_end = Instant::now() + TRANSFER_TIMEOUT;
+        stream::iter(transfers)
+            .take_while(|_| ready(Instant::now() < round_end))
+            .for_each_concurrent(concurrency, |(group, to)| async move {
+                drop(group.transfer(to, Instant::now() + TRANSFER_TIMEOUT).await);
+            })
+            .await;
     }
 }
 
