@@ -133,9 +133,16 @@ impl Drain<'_> {
                     let successor = successors.get(client.name()).copied();
                     async move {
                         // The node also resigns by itself, and may have chosen another successor.
-                        if let Some(to) = leaders.local_leader(client.name())
-                            && to != from
-                        {
+                        let to = match leaders.local_leader(client.name()) {
+                            Some(leader) => leader,
+                            None => {
+                                client
+                                    .progress(leaders.step_deadline(deadline))
+                                    .await?
+                                    .leader
+                            }
+                        };
+                        if to != from {
                             let took = Duration::ZERO;
                             return Ok(Transferred { from, to, took });
                         }

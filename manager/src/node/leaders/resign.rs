@@ -43,9 +43,11 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
             continue;
         }
 
-        // A troubled node starts all transfers together, because with a stalled disk it cannot learn the
-        // outcome of any. Otherwise, thousands of concurrent elections would overload the cluster.
-        let concurrency = (!local.peers.is_troubled()).then_some(local.config.parallelism);
+        // A node with a stalled disk starts all transfers together, because it cannot learn their outcome.
+        // Any other node limits them, because thousands of concurrent elections would overload the cluster.
+        let me = local.me();
+        let is_stalled = local.peers.table().disk(me) == Disk::Stalled;
+        let concurrency = (!is_stalled).then_some(local.config.parallelism);
         let transfers = successors(&local, is_drained);
         drop(local);
         // A transfer that has failed or has not begun is retried for as long as the problem lasts.
@@ -53,7 +55,10 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
         stream::iter(transfers)
             .take_while(|_| ready(Instant::now() < round_end))
             .for_each_concurrent(concurrency, |(group, to)| async move {
-                drop(group.transfer(to, Instant::now() + TRANSFER_TIMEOUT).await);
+                // The request would be forwarded to a leader that has taken over meanwhile.
+                if group.status().leader.is_none_or(|leader| leader == me) {
+                    drop(group.transfer(to, Instant::now() + TRANSFER_TIMEOUT).await);
+                }
             })
             .await;
     }
