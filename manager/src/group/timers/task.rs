@@ -65,9 +65,11 @@ where
         }
         drop(raft);
 
-        signals.wake_on_use(next.wakes_on_use);
-        if next.wakes_on_use && signals.last_request() != requested {
-            continue;
+        if next.wakes_on_use {
+            signals.wake_on_use();
+            if signals.last_request() != requested {
+                continue;
+            }
         }
 
         let is_running = tokio::select! {

@@ -75,7 +75,7 @@ pub(crate) struct Surroundings {
 pub(crate) enum Campaign {
     /// Nothing, until this time or until something changes.
     Wait(Option<Instant>),
-    /// Wait until this time for the turn of an idle group, or until a request makes it urgent.
+    /// Wait until this time for the turn of an idle group, or until the group is used.
     Queue(Instant),
     /// Start an election with a pre-vote, and decide again at this time.
     Start(Instant),

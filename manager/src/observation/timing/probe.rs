@@ -355,8 +355,8 @@ impl Probes {
         None
     }
 
-    /// Notifies the groups that a peer may lead that it has turned slow. They need no notice of its
-    /// recovery, because a follower that campaigns has a timer.
+    /// Notifies a peer's followers that the peer has become slow. They need no notice of its recovery,
+    /// because a follower that campaigns has a timer.
     fn notify_followers(&self, probe: &PeerProbe) {
         let led: Option<Vec<_>> = probe
             .state()

@@ -116,10 +116,10 @@ impl Signals {
         self.peer_changes.load(Relaxed)
     }
 
-    /// Sets whether the next request or message wakes the task. To miss no request, enable this before
-    /// calling [`Self::last_request`].
-    pub(crate) fn wake_on_use(&self, enabled: bool) {
-        self.wakes_on_use.store(enabled, SeqCst);
+    /// Makes the next request or message wake the task. To miss no request, call this before
+    /// [`Self::last_request`].
+    pub(crate) fn wake_on_use(&self) {
+        self.wakes_on_use.store(true, SeqCst);
     }
 
     pub(crate) fn wake(&self) {

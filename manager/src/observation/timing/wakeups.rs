@@ -62,7 +62,7 @@ pub(super) fn notify_of_slow_leader(groups: &[&Arc<Signals>]) {
         if groups.len() <= WOKEN_TOGETHER_MAX {
             signals.wake();
         } else {
-            signals.wake_on_use(true);
+            signals.wake_on_use();
         }
     }
 }
