@@ -138,6 +138,8 @@ pub struct RaftManagerConfig {
     /// How long a stopping node tries to transfer leadership of its groups to other nodes. Any
     /// group that the node still leads after this time holds an election. Defaults to 5 s. Zero
     /// disables the transfers.
+    ///
+    /// A drained node also waits this long before it gives up its remaining leaderships by itself.
     pub drain_timeout: Duration,
     /// Whether to [stagger](crate::raft_config::staggered) election timeouts by group ID and node
     /// ID. When a node that leads many groups dies, staggering keeps those groups from all holding

@@ -36,8 +36,8 @@ pub(crate) struct Rank {
     pub(crate) is_down: bool,
     /// Whether the replica's node is drained, and so may be stopped at any moment.
     pub(crate) is_drained: bool,
-    /// Whether the node is drained, but is a [bridge](Table::is_bridge) for the voters that are not. That
-    /// it is about to stop then does not count against it, because some nodes could reach no other leader.
+    /// Whether the node is drained, but is a [bridge](Table::is_bridge) for the voters that are not. Its
+    /// drain is then ignored when a leader is chosen, because some nodes could reach no other leader.
     pub(crate) is_bridge: bool,
     /// The replica's suitability as the leader.
     pub(crate) fitness: Fitness,

@@ -32,8 +32,14 @@ impl StateGauges {
         }
     }
 
-    /// Updates the gauges, unless the `state` has not changed or the last scan was too recent.
+    /// Updates the gauges. The groups are counted only if `state` has changed, and not too often.
     pub(super) fn update(&mut self, state: &Arc<MetaState>, progress: &Progress) {
+        if let Some(replication) = &state.replication {
+            self.replica_moves
+                .get_or_insert_with(|| metrics::gauge!("quicraft_replica_moves"))
+                .set(replication.moves.len() as f64);
+        }
+
         let now = Instant::now();
         if self.published.as_ptr() == Arc::as_ptr(state) || now < self.paused_until {
             return;
@@ -41,11 +47,6 @@ impl StateGauges {
         self.published = Arc::downgrade(state);
         self.paused_until = now + scan_interval(Duration::ZERO, state.groups.len());
 
-        if let Some(replication) = &state.replication {
-            self.replica_moves
-                .get_or_insert_with(|| metrics::gauge!("quicraft_replica_moves"))
-                .set(replication.moves.len() as f64);
-        }
         let mut unused = 0;
         let mut under_replicated = 0;
         for (name, group) in &state.groups {

@@ -12,7 +12,7 @@ use crate::data::meta::named::{named_id, named_number};
 /// written to disk whenever a shard is created or deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct StoredGroups {
-    /// The set of each named shard, by number.
+    /// The name of the set that each named shard belongs to, by number.
     named: RangeInclusiveMap<u32, String>,
     others: BTreeMap<u64, GroupName>,
 }

@@ -189,7 +189,7 @@ async fn watch_groups(watch: Arc<Watch>, every: Duration) {
                 let Some(watched) = watch.watched() else { return };
                 disturbed.extend(watch.let_rest(watched.groups()));
                 watch.sample_active(watched.groups());
-                // A formed cluster stays formed until the `meta` state changes.
+                // A formed cluster stays formed until the revision of the `meta` state changes.
                 let is_formed = watch.known().formation.stage() == FormationStage::Formed;
                 if !is_formed && Instant::now() >= next_formation_check {
                     let report = watch.check_formation(&*watched);
@@ -216,9 +216,10 @@ async fn watch_cluster(watch: Arc<Watch>, meta: Meta) {
     // Do not keep the state itself, or the next command would have to copy it.
     let mut known = standings(&changes.borrow_and_update());
     while changes.changed().await.is_ok() {
-        // A named shard already serves when it is published, so the cluster stays formed.
         let previous = std::mem::replace(&mut revision, meta.revision());
         if revision == previous {
+            // Only named shards have changed. They serve before they are published, so the cluster
+            // stays formed.
             continue;
         }
         let now = standings(&changes.borrow_and_update());
