@@ -265,7 +265,7 @@ alert-faults: ## Cause the fault behind each alert in real processes (needs prom
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
-# Takes about 16 minutes on two idle cores. If a benchmark fails, the tables of the others are still
+# Takes about 18 minutes on two idle cores. If a benchmark fails, the tables of the others are still
 # written. ONLY selects benchmarks, as in `make bench ONLY=etcd,rpc`.
 bench: ## Run the benchmarks, and write their figures into docs/performance.md and the README.
 	cargo build --profile production --locked -p quicraft --example notes

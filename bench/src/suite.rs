@@ -19,7 +19,7 @@ use crate::Failure;
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// Each benchmark's name, its options for the published figures, and its options for `--quick`. The
-/// published figures take about 16 minutes on two idle cores.
+/// published figures take about 18 minutes on two idle cores.
 pub(crate) const PLAN: [(&str, &str, &str); 14] = [
     (
         "etcd",
@@ -28,7 +28,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 14] = [
     ),
     (
         "large-values",
-        "--value-bytes 65536 --groups 1,16 --clients 64 --stored 1000 --seconds 1 --rounds 5",
+        "--value-bytes 65536 --groups 1,16 --clients 64 --stored 1000 --seconds 1 --rounds 3",
         "--value-bytes 65536 --groups 1 --clients 4 --stored 16 --seconds 0.1 --rounds 1",
     ),
     (
