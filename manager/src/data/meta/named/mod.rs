@@ -202,7 +202,7 @@ impl NamedState {
     }
 
     /// Returns the name and the number of each shard in `set`, in the order of the names.
-    pub fn numbers(&self, set: &str) -> impl Iterator<Item = (&str, u32)> + use<'_> {
+    fn numbers(&self, set: &str) -> impl Iterator<Item = (&str, u32)> + use<'_> {
         let shards = self.sets.get(set).into_iter().flatten();
         shards.map(|(name, &number)| (name.as_str(), number))
     }
