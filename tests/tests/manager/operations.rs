@@ -1,5 +1,6 @@
 //! Recorded operations: they are listed, can be cancelled, and keep the groups tolerant of failures.
 
+use quicraft_manager::LeaderMove;
 use quicraft_manager::internal::ASK_TIMEOUT;
 use quicraft_manager::operations::{OperationStatus, Outcome};
 
@@ -262,6 +263,13 @@ async fn drain_does_not_move_a_leader_again_after_the_node_has_resigned() {
     let drain = cluster.manager(1).drain_node(3, is_forced, soon());
     let moves = drain.await.unwrap();
     assert!(moves.iter().all(|group| group.result.is_ok()), "{moves:?}");
+    for group in &moves {
+        if let Ok(LeaderMove::Moved(moved)) = &group.result
+            && moved.from == 3
+        {
+            assert!(!moved.took.is_zero(), "{group:?}");
+        }
+    }
     until!((0..120).all(|shard| cluster.leader_of(shard).is_some_and(|leader| leader != 3)));
     // Only the four transfers that are in flight can coincide with the resignation.
     let moved_twice = terms().zip(before).filter(|(now, before)| now - before > 1);

@@ -2,7 +2,6 @@
 //! stops.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quicraft_transport::internal::chance;
@@ -14,7 +13,7 @@ use crate::data::config::{DRAIN_PARALLELISM, RETRY_MAX, RETRY_MIN};
 use crate::plan::leaders::{self as plan, LedGroup};
 use crate::requests::control::at_most;
 use crate::requests::forward::GroupClient;
-use crate::{GroupName, GroupResult, OperationError, Transferred};
+use crate::{GroupName, GroupResult, OperationError};
 
 /// The progress of moving all leaders off one node: the known leader of each group, and each
 /// group's result so far.
@@ -124,7 +123,7 @@ impl Drain<'_> {
             .into_iter()
             .map(|step| (step.group, step.to))
             .collect();
-        let from = self.node;
+        let drained = self.node;
         let concurrency = DRAIN_PARALLELISM;
         let transfers =
             leaders
@@ -133,7 +132,7 @@ impl Drain<'_> {
                     let successor = successors.get(client.name()).copied();
                     async move {
                         // The node also resigns by itself, and may have chosen another successor.
-                        let to = match leaders.local_leader(client.name()) {
+                        let leader = match leaders.local_leader(client.name()) {
                             Some(leader) => leader,
                             None => {
                                 client
@@ -142,9 +141,10 @@ impl Drain<'_> {
                                     .leader
                             }
                         };
-                        if to != from {
-                            let took = Duration::ZERO;
-                            return Ok(Transferred { from, to, took });
+                        if leader != drained {
+                            return Ok(LeaderMove::Kept {
+                                leader: Some(leader),
+                            });
                         }
                         let Some(successor) = successor else {
                             return Err(leaders.no_successor(client.name(), &progress));
@@ -152,15 +152,21 @@ impl Drain<'_> {
                         client
                             .transfer(successor, leaders.step_deadline(deadline))
                             .await
+                            .map(LeaderMove::Moved)
                     }
                 });
         for GroupResult { group, result } in transfers.await {
-            if let Ok(moved) = &result
+            let leader = match &result {
+                Ok(LeaderMove::Moved(moved)) => Some(moved.to),
+                Ok(LeaderMove::Kept { leader }) => *leader,
+                Err(_) => None,
+            };
+            if let Some(leader) = leader
                 && let Some(known) = self.known.get_mut(&group)
             {
-                known.leader = moved.to;
+                known.leader = leader;
             }
-            self.results.insert(group, result.map(LeaderMove::Moved));
+            self.results.insert(group, result);
         }
     }
 
