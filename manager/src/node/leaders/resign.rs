@@ -8,7 +8,9 @@
 use std::future::ready;
 use std::sync::{Arc, Weak};
 
+use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt as _};
+use quicraft_transport::internal::chance;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::GroupOperations;
@@ -43,34 +45,56 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
             continue;
         }
 
-        // A node with a stalled disk starts all transfers together, because it cannot learn their outcome.
-        // Any other node limits them, because thousands of concurrent elections would overload the cluster.
         let me = local.me();
-        let is_stalled = local.peers.table().disk(me) == Disk::Stalled;
-        let concurrency = (!is_stalled).then_some(local.config.parallelism);
-        let transfers = successors(&local, is_drained);
+        let parallelism = local.config.parallelism;
+        let (urgent, for_drain) = resignations(&local, is_drained)
+            .into_iter()
+            .partition::<Vec<_>, _>(|resignation| resignation.is_urgent);
         drop(local);
+        // Urgent transfers start together, because a node with a stalled disk cannot learn their outcome.
         // A transfer that has failed or has not begun is retried for as long as the problem lasts.
-        let round_end = Instant::now() + TRANSFER_TIMEOUT;
-        stream::iter(transfers)
-            .take_while(|_| ready(Instant::now() < round_end))
-            .for_each_concurrent(concurrency, |(group, to)| async move {
-                // The request would be forwarded to a leader that has taken over meanwhile.
-                if group.status().leader.is_none_or(|leader| leader == me) {
-                    drop(group.transfer(to, Instant::now() + TRANSFER_TIMEOUT).await);
-                }
-            })
-            .await;
+        let urgent = join_all(urgent.into_iter().map(|resignation| resignation.run(me)));
+        join(urgent, run_paced(for_drain, me, parallelism)).await;
     }
 }
 
+/// A leadership that this node should give up.
+struct Resignation {
+    group: Arc<dyn GroupOperations>,
+    successor: u64,
+    /// Whether it has another reason than a drain.
+    is_urgent: bool,
+}
+
+impl Resignation {
+    async fn run(self, me: u64) {
+        // The request would be forwarded to a leader that has taken over meanwhile.
+        if self.group.status().leader.is_none_or(|leader| leader == me) {
+            let deadline = Instant::now() + TRANSFER_TIMEOUT;
+            drop(self.group.transfer(self.successor, deadline).await);
+        }
+    }
+}
+
+/// Runs a few resignations at a time, because thousands of concurrent elections would overload the
+/// cluster. It starts none after [`TRANSFER_TIMEOUT`], so that new trouble is noticed.
+async fn run_paced(mut resignations: Vec<Resignation>, me: u64, parallelism: usize) {
+    // In a fixed order, groups whose transfers keep failing would use up every round.
+    resignations.sort_by_cached_key(|_| chance::random::<u64>());
+    let round_end = Instant::now() + TRANSFER_TIMEOUT;
+    stream::iter(resignations)
+        .take_while(|_| ready(Instant::now() < round_end))
+        .for_each_concurrent(parallelism, |resignation| resignation.run(me))
+        .await;
+}
+
 /// Returns the groups that this node should stop leading, each with its next leader.
-fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperations>, u64)> {
+fn resignations(local: &LocalGroups, is_drained: bool) -> Vec<Resignation> {
     let me = local.me();
     let state = local.peers.cluster();
     let table = local.peers.table();
 
-    let mut transfers = Vec::new();
+    let mut resignations = Vec::new();
     for group in local.running() {
         // A leader that is merely behind does not resign, because its followers may be about to
         // report that they are behind too. A drained leader does not resign during a rebuild,
@@ -84,15 +108,21 @@ fn successors(local: &LocalGroups, is_drained: bool) -> Vec<(Arc<dyn GroupOperat
                 && state.operations.rebuild_in(group.name()).is_none()
                 && !Rank::of(&state, &table, group.name(), group.id(), me).is_bridge
         };
-        let is_unfit = has_trouble || table.disk(me) == Disk::Stalled || leaves_for_drain();
-        if !is_unfit && table.doubt(me, id) == Doubt::None {
+        let is_unable = has_trouble || table.disk(me) == Disk::Stalled;
+        let is_urgent = is_unable || table.doubt(me, id) != Doubt::None;
+        let is_unfit = is_unable || leaves_for_drain();
+        if !is_unfit && !is_urgent {
             continue;
         }
-        if let Some(to) = better_voter(&state, &table, me, &*group, is_unfit) {
-            transfers.push((group, to));
+        if let Some(successor) = better_voter(&state, &table, me, &*group, is_unfit) {
+            resignations.push(Resignation {
+                group,
+                successor,
+                is_urgent,
+            });
         }
     }
-    transfers
+    resignations
 }
 
 /// Returns the next leader of `group`, if the node `me` leads it and another voter is better.
