@@ -132,6 +132,19 @@ async fn only_the_fastest_majority_gets_every_write_immediately() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_that_most_groups_need_gets_the_writes_of_all_groups_immediately() {
+    let busy = Busy::start(3).await;
+    busy.cluster.replica(2).log.set_flush_delay(7 * MS);
+    sleep(5 * APPEND_TICK).await;
+    let [leader, preferred] = [1, 2].map(|node| busy.cluster.replica(node).log);
+    for _ in 0..2 * APPEND_TICK.as_millis() {
+        sleep(MS).await;
+        let missing = leader.last_index().unwrap() - preferred.last_index().unwrap();
+        assert!(missing <= 1, "{missing} entries");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lone_client_and_single_group_have_no_spare_follower() {
     for clients in [vec![Vec::from_iter(0..GROUPS)], vec![vec![0]; 8]] {
         let busy = Busy::with_clients(3, clients).await;

@@ -36,7 +36,7 @@ struct Frames<C: RaftTypeConfig> {
     frames: VecDeque<SentFrame<C>>,
     /// How long commit updates may be delayed, according to the peer's latest response.
     commit_delay: Duration,
-    /// Whether the entries that the peer has last acknowledged were committed without it.
+    /// Whether the peer was a spare follower at its last acknowledgement.
     is_spare: bool,
 }
 

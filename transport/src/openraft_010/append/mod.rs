@@ -426,8 +426,8 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         if frame.has_entries() {
             self.context.outage.set_stalled(false);
             if let Some(log) = &self.log {
-                let was_committed = log.record_acknowledged(frame.last.index());
-                self.in_flight.set_spare(was_committed);
+                let is_spare = log.record_acknowledged(route.target, frame.last.index());
+                self.in_flight.set_spare(is_spare);
             }
         }
 

@@ -125,14 +125,15 @@ impl<C: RaftTypeConfig> OwnLog<C> {
         lock(&self.logs.traffic).record_write(self.group);
     }
 
-    /// Records that a follower has acknowledged the entry at `index`, and returns whether that entry
-    /// was committed without it. Call this before openraft learns of the acknowledgement.
-    pub(super) fn record_acknowledged(&self, index: Option<u64>) -> bool {
+    /// Records that `follower` has acknowledged the entry at `index`, and returns whether it is now
+    /// [spare](super::deferral). Call this before openraft learns of the acknowledgement.
+    pub(super) fn record_acknowledged(&self, follower: u64, index: Option<u64>) -> bool {
         let was_committed = index <= self.end().committed;
+        let mut traffic = lock(&self.logs.traffic);
         if !was_committed {
-            lock(&self.logs.traffic).record_commit(self.group, Instant::now());
+            traffic.record_commit(self.group, follower, Instant::now());
         }
-        was_committed
+        was_committed && traffic.preferred() != Some(follower)
     }
 
     /// Returns the end of the current tick, or `None` unless this node leads many busy groups.

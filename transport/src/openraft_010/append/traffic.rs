@@ -1,8 +1,9 @@
 //! Detects that a node leads many busy groups, and divides the time into ticks that all its append
 //! streams share. Work that waits for the end of a tick is then done together, in shared packets and
-//! syncs.
+//! syncs. It also finds the follower that the groups should have in common.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -28,6 +29,10 @@ pub(super) struct Traffic {
     commits: usize,
     /// Up to [`APPEND_BUSY_GROUPS`] of the groups of those commits.
     groups: BTreeSet<GroupId>,
+    /// The number of those commits that have waited for each follower.
+    commits_by_follower: BTreeMap<u64, usize>,
+    /// The follower that the most commits of the previous tick have waited for.
+    preferred: Option<u64>,
     busy_until: Instant,
     prompt_period: Duration,
 }
@@ -40,6 +45,8 @@ impl Default for Traffic {
             last_sender: None,
             commits: 0,
             groups: BTreeSet::new(),
+            commits_by_follower: BTreeMap::new(),
+            preferred: None,
             busy_until: now,
             prompt_period: APPEND_PROMPT_PERIOD,
         }
@@ -52,8 +59,8 @@ impl Traffic {
         self.last_sender = Some(group);
     }
 
-    /// Records an acknowledgement that a commit of `group` may have been waiting for.
-    pub(super) fn record_commit(&mut self, group: GroupId, now: Instant) {
+    /// Records an acknowledgement from `follower` that a commit of `group` may have been waiting for.
+    pub(super) fn record_commit(&mut self, group: GroupId, follower: u64, now: Instant) {
         // A lone client starts no other write before this commit, however fast it is.
         if self.last_sender == Some(group) {
             return;
@@ -61,6 +68,7 @@ impl Traffic {
 
         self.advance(now);
         self.commits += 1;
+        *self.commits_by_follower.entry(follower).or_default() += 1;
         if self.groups.len() < APPEND_BUSY_GROUPS {
             self.groups.insert(group);
         }
@@ -68,6 +76,11 @@ impl Traffic {
             let until = self.tick_end + APPEND_TICK * BUSY_TICKS;
             self.busy_until = self.busy_until.max(until);
         }
+    }
+
+    /// Returns the follower that the most commits have recently waited for.
+    pub(super) const fn preferred(&self) -> Option<u64> {
+        self.preferred
     }
 
     /// Makes the node count as busy from now on, and defer work again soon after each read.
@@ -94,6 +107,10 @@ impl Traffic {
         self.tick_end = now + APPEND_TICK;
         self.commits = 0;
         self.groups.clear();
+        self.preferred = take(&mut self.commits_by_follower)
+            .into_iter()
+            .max_by_key(|&(_, commits)| commits)
+            .map(|(follower, _)| follower);
     }
 }
 
@@ -110,7 +127,7 @@ mod tests {
                     traffic.record_write(group);
                 }
                 for &group in concurrent {
-                    traffic.record_commit(group, now);
+                    traffic.record_commit(group, 2, now);
                 }
             }
         }
@@ -132,6 +149,24 @@ mod tests {
             let now = Instant::now();
             write(&mut traffic, now, groups, together, rounds);
             assert_eq!(traffic.busy_tick_end(now).is_some(), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn preferred_follower_had_the_most_commits_in_the_previous_tick() {
+        let mut traffic = Traffic::default();
+        let mut now = Instant::now();
+        for (followers, expected) in [
+            (&[2, 3, 2][..], Some(2)),
+            (&[3, 4, 3, 2], Some(3)),
+            (&[], None),
+        ] {
+            for &follower in followers {
+                traffic.record_commit(GroupId::new(1), follower, now);
+            }
+            now += APPEND_TICK;
+            traffic.advance(now);
+            assert_eq!(traffic.preferred(), expected, "{followers:?}");
         }
     }
 
