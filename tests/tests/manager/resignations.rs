@@ -32,18 +32,45 @@ async fn time_to_resign(cluster: &ManagedCluster) -> Duration {
     first.elapsed()
 }
 
-#[tokio::test(start_paused = true)]
-async fn drained_node_resigns_from_a_few_groups_at_a_time() {
-    let cluster = wide_cluster().await;
+/// Drains node 3, but leaves most of the transfers to that node.
+async fn begin_drain(cluster: &ManagedCluster) {
     let is_forced = false;
     let drain = cluster.manager(1).drain_node(3, is_forced, soon());
     timeout(2 * SECOND, drain).await.unwrap_err();
     // The transfers that the caller has begun still complete.
     sleep(SECOND).await;
+}
 
+#[tokio::test(start_paused = true)]
+async fn drained_node_resigns_from_a_few_groups_at_a_time() {
+    let cluster = wide_cluster().await;
+    begin_drain(&cluster).await;
     let rounds = u32::try_from(led_shards(&cluster).len()).unwrap() / PARALLELISM;
     let took = time_to_resign(&cluster).await;
     assert!(took >= (rounds - 1) * WIDE_ROUND_TRIP, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_that_keep_timing_out_do_not_hold_up_the_others() {
+    let cluster = wide_cluster().await;
+    begin_drain(&cluster).await;
+    let failing: Vec<_> = led_shards(&cluster).into_iter().take(6).collect();
+    let writes = failing.iter().map(async |&shard| {
+        // No successor stores this write, so none catches up.
+        for successor in [1, 2] {
+            let replica = cluster.replica_of(successor, shard);
+            replica.log.set_flush_delay(3_600 * SECOND);
+        }
+        let options = RequestOptions::until(after(SECOND));
+        let leader = cluster.replica_of(3, shard);
+        leader.submit("unflushed", options).await.unwrap_err();
+    });
+    join_all(writes).await;
+    let is_failing = |shard| failing.contains(&shard);
+    until!(
+        300 * SECOND,
+        led_shards(&cluster).into_iter().all(is_failing)
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,7 +42,7 @@ const BALANCE_CONCURRENCY: usize = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaderMove {
-    /// This call did not change the leader.
+    /// No transfer was confirmed. The leader may have changed for another reason.
     Kept {
         /// The current leader, if it was determined.
         leader: Option<u64>,

@@ -47,14 +47,14 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
 
         let me = local.me();
         let parallelism = local.config.parallelism;
-        let (urgent, for_drain) = resignations(&local, is_drained)
+        let (blocked, others) = resignations(&local, is_drained)
             .into_iter()
-            .partition::<Vec<_>, _>(|resignation| resignation.is_urgent);
+            .partition::<Vec<_>, _>(|resignation| resignation.is_blocked);
         drop(local);
-        // Urgent transfers start together, because a node with a stalled disk cannot learn their outcome.
+        // Blocked replicas start their transfers together, because each would use up its timeout.
         // A transfer that has failed or has not begun is retried for as long as the problem lasts.
-        let urgent = join_all(urgent.into_iter().map(|resignation| resignation.run(me)));
-        join(urgent, run_paced(for_drain, me, parallelism)).await;
+        let blocked = join_all(blocked.into_iter().map(|resignation| resignation.run(me)));
+        join(blocked, run_paced(others, me, parallelism)).await;
     }
 }
 
@@ -62,8 +62,8 @@ pub(crate) async fn resign_while_unfit(local: Weak<LocalGroups>) {
 struct Resignation {
     group: Arc<dyn GroupOperations>,
     successor: u64,
-    /// Whether it has another reason than a drain.
-    is_urgent: bool,
+    /// Whether the replica may be unable to store a vote, and so to learn the outcome of a transfer.
+    is_blocked: bool,
 }
 
 impl Resignation {
@@ -100,25 +100,23 @@ fn resignations(local: &LocalGroups, is_drained: bool) -> Vec<Resignation> {
         // report that they are behind too. A drained leader does not resign during a rebuild,
         // because the rebuild would move leadership back to its source.
         let id = group.id().get();
-        let has_trouble = table
-            .trouble(me, id)
-            .is_some_and(|trouble| trouble != Trouble::Behind);
+        let trouble = table.trouble(me, id);
+        let has_trouble = trouble.is_some_and(|trouble| trouble != Trouble::Behind);
         let leaves_for_drain = || {
             is_drained
                 && state.operations.rebuild_in(group.name()).is_none()
                 && !Rank::of(&state, &table, group.name(), group.id(), me).is_bridge
         };
-        let is_unable = has_trouble || table.disk(me) == Disk::Stalled;
-        let is_urgent = is_unable || table.doubt(me, id) != Doubt::None;
-        let is_unfit = is_unable || leaves_for_drain();
-        if !is_unfit && !is_urgent {
+        let is_blocked = trouble == Some(Trouble::Stuck) || table.disk(me) == Disk::Stalled;
+        let is_unfit = has_trouble || is_blocked || leaves_for_drain();
+        if !is_unfit && table.doubt(me, id) == Doubt::None {
             continue;
         }
         if let Some(successor) = better_voter(&state, &table, me, &*group, is_unfit) {
             resignations.push(Resignation {
                 group,
                 successor,
-                is_urgent,
+                is_blocked,
             });
         }
     }
