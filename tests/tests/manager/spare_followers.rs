@@ -134,14 +134,20 @@ async fn only_the_fastest_majority_gets_every_write_immediately() {
 #[tokio::test(start_paused = true)]
 async fn follower_that_most_groups_need_gets_the_writes_of_all_groups_immediately() {
     let busy = Busy::start(3).await;
-    busy.cluster.replica(2).log.set_flush_delay(7 * MS);
-    sleep(5 * APPEND_TICK).await;
+    busy.cluster.replica(2).log.set_flush_delay(11 * MS);
     let [leader, preferred] = [1, 2].map(|node| busy.cluster.replica(node).log);
-    for _ in 0..2 * APPEND_TICK.as_millis() {
+    let before = leader.last_index().unwrap();
+    let mut time_behind = Duration::ZERO;
+    for _ in 0..1_000 {
         sleep(MS).await;
-        let missing = leader.last_index().unwrap() - preferred.last_index().unwrap();
-        assert!(missing <= 1, "{missing} entries");
+        if leader.last_index().unwrap() - preferred.last_index().unwrap() > 1 {
+            time_behind += MS;
+        }
     }
+    // The preference is suspended for one tick in each second.
+    assert_below(time_behind, 3 * APPEND_TICK);
+    let writes = leader.last_index().unwrap() - before;
+    assert!(writes > 200, "{writes} writes did not rely on node 3");
 }
 
 #[tokio::test(start_paused = true)]

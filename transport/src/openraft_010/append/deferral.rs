@@ -5,8 +5,9 @@
 //!   has last acknowledged were already committed. The other followers are therefore the fastest
 //!   ones that form a quorum, in any kind of membership. If one of them fails or turns slow, a spare
 //!   follower's next acknowledgement precedes the commit, and that follower is no longer spare.
-//! - The follower that the most commits of all groups wait for is never spare. Among equally fast
-//!   followers, the groups therefore come to rely on the same one, and share its packets and syncs.
+//! - The *preferred* follower, which most often acknowledges before a commit in any group, is not
+//!   spare. Among equally fast followers, the groups therefore come to rely on the same one, and share
+//!   its packets and syncs. If a learner is the fastest, only this gain is lost.
 //! - Every follower's commit index rises once per tick, so that it applies larger batches.
 //!
 //! Work waits only if the follower allows it, and not while any follower reads. A change of membership

@@ -18,11 +18,17 @@ use crate::raft_limits::{
 /// slow disk must not end that state.
 const BUSY_TICKS: u32 = 3;
 
+/// In one of this many ticks, no follower is preferred. The preferred follower has no competitor for
+/// most commits, so it would otherwise keep its place against a somewhat faster one.
+const PREFERENCE_TICKS: u64 = 25;
+
 /// Counts the commits of all groups that a node leads.
 #[derive(Debug)]
 pub(super) struct Traffic {
     /// The end of the current tick.
     tick_end: Instant,
+    /// The number of ticks that have begun.
+    ticks: u64,
     /// The group that has most recently sent uncommitted entries.
     last_sender: Option<GroupId>,
     /// The number of commits in this tick that have overlapped with a write to another group.
@@ -42,6 +48,7 @@ impl Default for Traffic {
         let now = Instant::now();
         Self {
             tick_end: now,
+            ticks: 0,
             last_sender: None,
             commits: 0,
             groups: BTreeSet::new(),
@@ -79,8 +86,9 @@ impl Traffic {
     }
 
     /// Returns the follower that the most commits have recently waited for.
-    pub(super) const fn preferred(&self) -> Option<u64> {
+    pub(super) fn preferred(&self) -> Option<u64> {
         self.preferred
+            .filter(|_| !self.ticks.is_multiple_of(PREFERENCE_TICKS))
     }
 
     /// Makes the node count as busy from now on, and defer work again soon after each read.
@@ -105,6 +113,7 @@ impl Traffic {
             return;
         }
         self.tick_end = now + APPEND_TICK;
+        self.ticks += 1;
         self.commits = 0;
         self.groups.clear();
         self.preferred = take(&mut self.commits_by_follower)
@@ -168,6 +177,21 @@ mod tests {
             traffic.advance(now);
             assert_eq!(traffic.preferred(), expected, "{followers:?}");
         }
+    }
+
+    #[test]
+    fn preference_is_suspended_periodically() {
+        let mut traffic = Traffic::default();
+        let mut now = Instant::now();
+        let mut open_ticks = Vec::new();
+        for tick in 1..=2 * PREFERENCE_TICKS {
+            traffic.record_commit(GroupId::new(1), 2, now);
+            if traffic.preferred().is_none() {
+                open_ticks.push(tick);
+            }
+            now += APPEND_TICK;
+        }
+        assert_eq!(open_ticks, [1, PREFERENCE_TICKS, 2 * PREFERENCE_TICKS]);
     }
 
     #[test]
