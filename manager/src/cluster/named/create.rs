@@ -169,10 +169,22 @@ pub(crate) fn create(
     Box::pin(async move { receiver.await.unwrap_or(Err(ClusterError::ShuttingDown)) })
 }
 
-/// Returns how long a bootstrap may take if the meta group has needed `commit` for one command. That may
-/// have been an outlier, so half of the `remaining` time is kept for another bootstrap node.
-fn time_to_bootstrap(commit: Duration, remaining: Duration) -> Duration {
-    (commit * COMMITS_PER_BOOTSTRAP).min(remaining / 2)
+/// How long the attempts of one creation wait for their bootstrap nodes.
+struct Patience(Duration);
+
+impl Patience {
+    /// Returns the time for an attempt that the meta group has recorded within `commit`. That may have
+    /// been an outlier, so it claims at most half of the `remaining` time.
+    fn begin_attempt(&mut self, commit: Duration, remaining: Duration) -> Duration {
+        let estimate = (commit * COMMITS_PER_BOOTSTRAP).min(remaining / 2);
+        self.0 = self.0.max(estimate);
+        self.0
+    }
+
+    /// Gives the next attempt twice the time of the last one.
+    fn double(&mut self) {
+        self.0 = WAIT_MAX.min(self.0 * 2);
+    }
 }
 
 struct Creator {
@@ -199,14 +211,14 @@ impl Creator {
         };
         self.prepare_set().await?;
 
-        let mut patience = FIRST_PATIENCE;
+        let mut patience = Patience(FIRST_PATIENCE);
         loop {
-            let setback = match self.attempt(patience).await? {
+            let setback = match self.attempt(&mut patience).await? {
                 Ok(creation) => return Ok(creation),
                 Err(setback) => setback,
             };
             if matches!(setback, Setback::NotFounded(_)) {
-                patience = WAIT_MAX.min(patience * 2);
+                patience.double();
             }
             if Instant::now() + RETRY_MAX >= self.deadline {
                 return Err(self.not_created(setback));
@@ -237,7 +249,7 @@ impl Creator {
     /// Creates a pending shard, waits until it is bootstrapped, and publishes it.
     async fn attempt(
         &mut self,
-        patience: Duration,
+        patience: &mut Patience,
     ) -> Result<Result<Creation, Setback>, ClusterError> {
         let cluster = &Arc::clone(&self.cluster);
         if let Some(existing) = self.outcome(None) {
@@ -259,7 +271,7 @@ impl Creator {
         let began = Instant::now();
         cluster.record_and_apply(begin, self.deadline).await?;
         let remaining = self.deadline.saturating_duration_since(Instant::now());
-        let patience = patience.max(time_to_bootstrap(began.elapsed(), remaining));
+        let patience = patience.begin_attempt(began.elapsed(), remaining);
         let Some(number) = cluster.meta.state().named.number_of(attempt) else {
             return Ok(Err(Setback::Outdated));
         };
@@ -373,7 +385,17 @@ mod tests {
     #[test]
     fn slow_commit_extends_an_attempt_but_leaves_time_for_another() {
         let seconds = Duration::from_secs;
-        assert_eq!(time_to_bootstrap(seconds(1), seconds(60)), seconds(16));
-        assert_eq!(time_to_bootstrap(seconds(1), seconds(10)), seconds(5));
+        let first = |remaining| Patience(FIRST_PATIENCE).begin_attempt(seconds(1), remaining);
+        assert_eq!(first(seconds(60)), seconds(16));
+        assert_eq!(first(seconds(10)), seconds(5));
+    }
+
+    #[test]
+    fn attempt_after_an_extended_one_waits_twice_as_long() {
+        let seconds = Duration::from_secs;
+        let mut patience = Patience(FIRST_PATIENCE);
+        assert_eq!(patience.begin_attempt(seconds(1), seconds(60)), seconds(16));
+        patience.double();
+        assert_eq!(patience.begin_attempt(seconds(1), seconds(40)), seconds(32));
     }
 }
