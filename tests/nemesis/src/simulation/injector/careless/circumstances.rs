@@ -57,14 +57,15 @@ impl Incident<'_> {
         }
         let deadline = Instant::now() + SERVE_TIMEOUT;
         while Instant::now() < deadline {
-            if self.damaged.is_none()
+            if self.damaged.is_empty()
                 && let Some(shard) = self.injector.cluster.node(node).shard(&group)
                 && shard.read(|ledger| ledger.flaw.set(flaw)).await.is_ok()
             {
-                self.damaged = Some((group.clone(), node));
+                self.damaged.insert((group.clone(), node));
             }
             if self.is_evident(&group, node).await {
                 self.injector.repairs.count("replicas damaged");
+                self.record_earlier_copies(&group).await;
                 sleep(REACTION).await;
                 return Ok(());
             }
@@ -73,6 +74,19 @@ impl Incident<'_> {
         Err(self.violate(format_args!(
             "{group}: no comparison finds the damage on node {node}"
         )))
+    }
+
+    /// Records the replicas that have copied the damage before a comparison could find it. The cluster
+    /// may move a replica at any time, and can avoid only a source that it knows to be damaged.
+    async fn record_earlier_copies(&mut self, group: &GroupName) {
+        for node in self.injector.cluster.nodes() {
+            let has_flaw = |ledger: &Ledger| ledger.flaw.get() != 0;
+            if let Some(shard) = node.shard(group)
+                && let Ok((true, _)) = shard.read_local(0, has_flaw).await
+            {
+                self.damaged.insert((group.clone(), node.id));
+            }
+        }
     }
 
     /// Compares the replicas of `group`, and returns whether the result blames `node`.

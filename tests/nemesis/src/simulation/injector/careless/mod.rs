@@ -88,8 +88,8 @@ pub(in crate::simulation) struct Incident<'a> {
     lost: BTreeSet<u64>,
     /// The node that is or was missing.
     absent: Option<u64>,
-    /// The damaged replica, until it has been rebuilt.
-    damaged: Option<(GroupName, u64)>,
+    /// The damaged replicas, until they have been rebuilt.
+    damaged: BTreeSet<(GroupName, u64)>,
     /// Whether the restored copies all belong to the current history.
     has_one_history: bool,
     /// Since when each node has had links to all running nodes.
@@ -121,7 +121,7 @@ impl<'a> Incident<'a> {
             shards,
             restored: BTreeMap::new(),
             lost: BTreeSet::new(),
-            damaged: None,
+            damaged: BTreeSet::new(),
             connected: BTreeMap::new(),
         };
         match mistake.action {
@@ -194,7 +194,7 @@ impl<'a> Incident<'a> {
     }
 
     fn is_damaged(&self, group: &GroupName, node: u64) -> bool {
-        matches!(&self.damaged, Some((name, id)) if name == group && *id == node)
+        self.damaged.contains(&(group.clone(), node))
     }
 
     fn begin_checks(&mut self, proposals: &Proposals) {

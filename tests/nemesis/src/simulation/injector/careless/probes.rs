@@ -120,7 +120,9 @@ impl Incident<'_> {
             let node = replica.node;
             let is_damaged = self.is_damaged(group, node);
             match replica.local {
-                Some((_, false)) if is_damaged => self.damaged = None,
+                Some((_, false)) if is_damaged => {
+                    self.damaged.remove(&(group.clone(), node));
+                }
                 Some((_, true)) if !is_damaged => problems.push(format!(
                     "{group}: node {node} has copied a replica that is known to be damaged"
                 )),

@@ -225,11 +225,13 @@ impl Incident<'_> {
         })
     }
 
-    /// Returns the damaged replica, unless it has been rebuilt or deleted.
+    /// Returns a damaged replica that has been neither rebuilt nor deleted.
     fn damaged_replica(&self) -> Option<(GroupName, u64)> {
-        let (group, node) = self.damaged.clone()?;
-        self.injector.cluster.running(node)?.opened.get(&group)?;
-        Some((group, node))
+        let is_open = |(group, node): &&(GroupName, u64)| {
+            let node = self.injector.cluster.running(*node);
+            node.is_some_and(|node| node.opened.get(group).is_some())
+        };
+        self.damaged.iter().find(is_open).cloned()
     }
 
     /// Stops the node `old` for good, and starts its replacement.
