@@ -158,6 +158,13 @@ async fn write(node: &Node) {
     }
 }
 
+/// Commits one command, and makes every node other than `except` sync its state and drop its log.
+/// Unlike [`write`], this cannot leave a slow follower behind the log, which would cause a copy.
+async fn write_and_purge(cluster: &TestCluster, except: u64) {
+    shard(cluster.node(1)).propose(()).await.unwrap();
+    purge_logs(cluster, shard, except).await;
+}
+
 async fn files_are_deleted(cluster: &TestCluster) {
     let exists = |node: &Node| {
         cluster
@@ -226,8 +233,7 @@ async fn slow_copy_reports_its_progress_and_holds_the_log_even_if_a_backup_repla
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_files_and_a_backup_each_cause_one_save_whose_file_is_deleted() {
     let (mut cluster, probe) = start(0).await;
-    write(cluster.node(1)).await;
-    purge_logs(&cluster, shard, 0).await;
+    write_and_purge(&cluster, 0).await;
     cluster.stop(3).await.unwrap();
     fs::remove_dir_all(cluster.directory(3).join("state")).unwrap();
     cluster.restart(3).await.unwrap();
@@ -281,8 +287,7 @@ async fn copy_that_does_not_fit_is_announced_and_refused_until_it_fits() {
     disk.update(None).await.unwrap();
     let free = disk.level().unwrap().free;
     probe.growth.store(2 * free, Ordering::Relaxed);
-    write(&first).await;
-    purge_logs(&cluster, shard, 0).await;
+    write_and_purge(&cluster, 0).await;
     let missing = || {
         first.health().reasons.iter().find_map(|it| match it {
             Reason::NoRoomForCopy { missing, .. } => Some(*missing),
@@ -302,7 +307,7 @@ async fn copy_that_does_not_fit_is_announced_and_refused_until_it_fits() {
     assert!(first.snapshot_errors().is_empty());
 
     probe.growth.store(0, Ordering::Relaxed);
-    write(&first).await;
+    write_and_purge(&cluster, 4).await;
     eventually(|| missing().is_none() && probe.counts() == [2, 1]).await;
     cluster.shutdown().await.unwrap();
 }

@@ -135,12 +135,14 @@ async fn purge_logs<S: StreamingStateMachine>(
     shard: fn(&Node) -> Shard<S>,
     except: u64,
 ) {
-    for node in cluster.nodes().filter(|node| node.id() != except) {
-        let (group, deadline) = (
-            node.manager().operations(shard(node).name()).unwrap(),
-            Instant::now() + PATIENCE,
-        );
+    let nodes = || cluster.nodes().filter(|node| node.id() != except);
+    // A follower that still lacks entries when its leader drops them would need a copy of the state.
+    for node in nodes() {
         shard(node).read(|_| ()).await.unwrap();
+    }
+    for node in nodes() {
+        let group = node.manager().operations(shard(node).name()).unwrap();
+        let deadline = Instant::now() + PATIENCE;
         for action in [GroupAction::Snapshot, GroupAction::Purge { upto: u64::MAX }] {
             group.act(action, deadline).await.unwrap();
         }
