@@ -189,5 +189,6 @@ async fn node_below_the_active_protocol_does_not_start() {
     cluster.start(1);
     let node = cluster.node(1);
     let begun = node.begin(&node.manager, cluster.cluster_spec(1)).await;
-    assert_says(begun.unwrap_err(), &format!("version {active} is needed"));
+    let advice = format!("version {active} is needed; upgrade it, or replace it if that file");
+    assert_says(begun.unwrap_err(), &advice);
 }

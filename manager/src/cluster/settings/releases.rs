@@ -48,26 +48,35 @@ pub(crate) struct Switches {
 impl Switches {
     /// Loads the stored switches, checks that this node may still start, and keeps older peers out.
     pub(in crate::cluster) fn load(&self, transport: &TransportHandle) -> Result<(), ClusterError> {
+        let node = transport.node_id().get();
         let active = stored(transport, RELEASE).unwrap_or(0);
-        check_not_older(transport.node_id().get(), transport.release(), active)?;
+        check_not_older(node, transport.release(), active)?;
         if let Some(version) = stored(transport, PROTOCOL) {
-            self.switch_protocol(transport, version)?;
+            self.switch_protocol(transport, version);
+            check_stored_protocol(node, version)?;
         }
         self.release.send_replace(active);
         Ok(())
     }
 
-    /// Publishes the active protocol version, and refuses the peers below it. Fails if this node is
-    /// below it too.
-    fn switch_protocol(
-        &self,
-        transport: &TransportHandle,
-        version: u16,
-    ) -> Result<(), ClusterError> {
+    /// Publishes the active protocol version, and refuses the peers below it.
+    fn switch_protocol(&self, transport: &TransportHandle, version: u16) {
         transport.require_version(version);
         self.protocol.send_replace(Some(version));
-        check_version(transport.node_id().get(), PROTOCOL_VERSION, version)
     }
+}
+
+/// Checks that this node speaks the stored protocol version. The file has no checksum, so a later
+/// version can mean either a rollback or damage.
+fn check_stored_protocol(node: u64, stored: u16) -> Result<(), ClusterError> {
+    if PROTOCOL_VERSION >= stored {
+        return Ok(());
+    }
+    let reason = format!(
+        "it uses protocol version {PROTOCOL_VERSION}, but its file incarnation/{PROTOCOL} says that \
+         version {stored} is needed; upgrade it, or replace it if that file is damaged"
+    );
+    Err(ClusterError::NotUpgraded { node, reason })
 }
 
 fn stored<T: FromStr>(transport: &TransportHandle, file: &str) -> Option<T> {
@@ -367,9 +376,9 @@ pub(in crate::cluster) async fn follow(
         if protocol > known_protocol
             && let Some(version) = protocol
         {
-            let switched = known.switch_protocol(cluster.transport(), version);
+            known.switch_protocol(cluster.transport(), version);
             announce(&cluster, PROTOCOL, version.into()).await;
-            if let Err(error) = switched {
+            if let Err(error) = check_version(node, PROTOCOL_VERSION, version) {
                 break error;
             }
         }
