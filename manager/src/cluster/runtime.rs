@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::controller::Controller;
 use super::evidence::keep_history;
-use super::join::{MetaStartup, foreign_log, join};
+use super::join::{MetaStartup, foreign_log, join, late_takeover};
 use super::members::formation::Formation;
 use super::members::own_address::announce_address;
 use super::members::roster::RosterSync;
@@ -230,6 +230,11 @@ impl ClusterRuntime {
             membership: Arc::clone(&self.membership),
         };
         cluster.spawn(formation.run(Arc::clone(group)));
+
+        if let Err(error) = late_takeover::check(cluster).await {
+            fail(error);
+            removal::fail_requests(&cluster.local, &self.replicas).await;
+        }
     }
 
     /// Returns the facts from the cluster that this node needs to open a group.

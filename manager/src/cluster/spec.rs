@@ -91,6 +91,9 @@ impl ClusterSpec {
     /// The group is never bootstrapped again. While this setting is present, every member keeps its
     /// existing `Node` value in the group's membership, because the group's previous network layer
     /// may still need that value.
+    ///
+    /// A cluster takes groups over only while it forms. If it has formed without this group, the node
+    /// is [excluded](crate::RaftManager::excluded).
     pub fn taking_over(mut self, group: NewGroup, id: GroupId) -> Self {
         self.taken_over.insert(group.name.clone());
         self.groups.push(group.numbered(id.get()));
@@ -177,6 +180,25 @@ impl ClusterSpec {
         Ok(())
     }
 
+    /// Checks that the bootstrapped cluster `state` has, or once had, every group that is taken over.
+    pub(super) fn validate_taken_over(&self, state: &MetaState) -> Result<(), MetaRefusal> {
+        for group in &self.groups {
+            let name = &group.name;
+            let Some(id) = group.id.filter(|_| self.taken_over.contains(name)) else {
+                continue;
+            };
+            let exists = state.groups.get(name).is_some_and(|record| record.id == id);
+            if !exists && !state.retired.contains(&id) {
+                return Err(MetaRefusal::Invalid(format!(
+                    "group {name} with ID {id} cannot be taken over, because the cluster has already \
+                     formed without it; remove the call to taking_over, or form the cluster again \
+                     (docs/migrating.md)"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the meta group would accept the bootstrap command built from this configuration.
     ///
     /// The check runs only on a node that may bootstrap the cluster. Any other node may have an
@@ -237,7 +259,7 @@ pub(super) fn check_group_id(group: &NewGroup) -> Result<(), MetaRefusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::meta::InvalidNode;
+    use crate::data::meta::{GroupRecord, InvalidNode};
 
     fn node(id: u64) -> NodeRecord {
         NodeRecord::new(id, [format!("10.0.0.{id}:4000")])
@@ -277,6 +299,30 @@ mod tests {
         check("words", 2).unwrap();
         assert!(check("words", 1).is_err());
         assert!(check("meta", 2).is_err());
+    }
+
+    #[test]
+    fn takeover_needs_a_cluster_that_has_or_had_the_group() {
+        let name = |text| GroupName::parse(text).unwrap();
+        let check = |text, id| {
+            let record = GroupRecord {
+                id: 7,
+                voters: BTreeSet::from([1]),
+                learners: BTreeSet::new(),
+                founder: 1,
+                founded: true,
+            };
+            let mut state = MetaState::default();
+            state.groups.insert(name("words"), record);
+            state.retired.insert(8);
+            ClusterSpec::new(1, [node(1)])
+                .taking_over(NewGroup::new(name(text), [1]), GroupId::new(id))
+                .validate_taken_over(&state)
+        };
+        check("words", 7).unwrap();
+        check("words", 8).unwrap();
+        assert!(check("words", 9).is_err(), "the name has another ID");
+        assert!(check("orders", 7).is_err(), "the ID has another name");
     }
 
     #[test]

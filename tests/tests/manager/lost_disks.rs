@@ -364,7 +364,29 @@ async fn node_that_lost_its_disk_does_not_vote_in_a_group_that_was_taken_over() 
 
 #[tokio::test(start_paused = true)]
 async fn name_of_a_group_that_was_taken_over_can_be_reused() {
-    let (cluster, group) = (taken_over().await, NewGroup::new(orders(0), 1..=3));
+    let (mut cluster, group) = (taken_over().await, NewGroup::new(orders(0), 1..=3));
     cluster.delete(1).await;
     cluster.create(1, group).await.unwrap();
+
+    cluster.crash(2);
+    begin_taking_over(&mut cluster, 2).await;
+    cluster.all_formed().await;
+    cluster.try_write(2, "after").await.unwrap();
+}
+
+/// The cluster's `orders/0` has another ID than the group that the node is told to take over.
+#[tokio::test(start_paused = true)]
+async fn takeover_is_refused_once_the_cluster_has_formed() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.crash(2);
+    begin_taking_over(&mut cluster, 2).await;
+    let formed = cluster.manager(2).wait_for_cluster_formation(LIMIT).await;
+    assert_says(formed.unwrap_err(), "has already formed without it");
+    cluster.try_write(1, "without node 2").await.unwrap();
+    let refused = cluster.try_write(2, "refused").await;
+    assert_matches!(refused, Err(RequestError::Stopped { .. }));
+
+    cluster.restart(2).await;
+    cluster.all_formed().await;
+    cluster.try_write(2, "after").await.unwrap();
 }

@@ -11,6 +11,7 @@ pub(super) mod alone;
 mod first_contact;
 pub(crate) mod foreign_log;
 pub(super) mod identity;
+pub(super) mod late_takeover;
 mod only_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
