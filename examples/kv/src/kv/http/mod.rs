@@ -398,8 +398,8 @@ async fn status(State(front): Shared) -> Result<Json<NodeStatus>, Refusal> {
 
 async fn no_such_path(uri: Uri) -> Refusal {
     let error = format!(
-        "unknown path {}; use /, /kv/KEY, /status, /healthz, /readyz, /metrics, \
-         /peers/ID/forget or /admin/...",
+        "unknown path {}; use /, /kv/KEY, /status, /healthz, /readyz, /metrics or /admin/...; \
+         backups, cluster changes and /peers/ID/forget need --read-only-admin false",
         uri.path()
     );
     Refusal::new(StatusCode::NOT_FOUND, error)
