@@ -73,7 +73,7 @@ async fn start(server: &Server, spec: ClusterSpec) -> Result<Node, Box<dyn Error
     let store = &server.store;
     let raft_config = Arc::new(raft_config::lan());
     let storage = Storage::open(data.join("meta"), LogStoreOptions::default())?;
-    let (meta, group) = Meta::open(&storage, Arc::clone(&raft_config)).await?;
+    let (meta, meta_group) = Meta::open(&storage, Arc::clone(&raft_config)).await?;
 
     let files = CredentialFiles::in_directory(&server.certificates)?;
     let settings = CredentialSettings::default();
@@ -88,7 +88,7 @@ async fn start(server: &Server, spec: ClusterSpec) -> Result<Node, Box<dyn Error
 
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
     manager
-        .initialize_cluster(spec, meta, group, factory(store))
+        .initialize_cluster(spec, meta, meta_group, factory(store))
         .await?;
     Ok(Node {
         manager,
