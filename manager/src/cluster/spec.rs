@@ -122,14 +122,21 @@ impl ClusterSpec {
         self.members.iter().find(|member| member.node == self.me)
     }
 
+    /// Returns the groups that existed before the cluster, with their IDs.
+    pub(super) fn takeovers(&self) -> impl Iterator<Item = (&NewGroup, u64)> {
+        self.groups
+            .iter()
+            .filter(|group| self.taken_over.contains(&group.name))
+            .filter_map(|group| Some((group, group.id?)))
+    }
+
     /// Returns whether a group existed before the cluster and is being taken over. A later group
     /// with the same name has another ID.
     pub(super) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
         self.taken_over.contains(name)
             && self
-                .groups
-                .iter()
-                .any(|group| group.name == *name && group.id == Some(id))
+                .takeovers()
+                .any(|(group, taken)| group.name == *name && taken == id)
     }
 
     /// Validates the member list and the factors. `own` is the node ID in this node's certificate.
@@ -168,9 +175,8 @@ impl ClusterSpec {
         id: GroupId,
     ) -> Result<(), MetaRefusal> {
         let id = id.get();
-        for group in &self.groups {
-            let name = &group.name;
-            if self.taken_over.contains(name) && (name == meta || group.id == Some(id)) {
+        for (NewGroup { name, .. }, taken) in self.takeovers() {
+            if name == meta || taken == id {
                 return Err(MetaRefusal::Invalid(format!(
                     "group {name} cannot be taken over, because the meta group has the same name or \
                      ID ({meta}, {id}); give the meta group an unused name and ID"
@@ -182,11 +188,7 @@ impl ClusterSpec {
 
     /// Checks that the bootstrapped cluster `state` has, or once had, every group that is taken over.
     pub(super) fn validate_taken_over(&self, state: &MetaState) -> Result<(), MetaRefusal> {
-        for group in &self.groups {
-            let name = &group.name;
-            let Some(id) = group.id.filter(|_| self.taken_over.contains(name)) else {
-                continue;
-            };
+        for (NewGroup { name, .. }, id) in self.takeovers() {
             let exists = state.groups.get(name).is_some_and(|record| record.id == id);
             if !exists && !state.retired.contains(&id) {
                 return Err(MetaRefusal::Invalid(format!(

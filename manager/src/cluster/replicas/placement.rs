@@ -196,13 +196,7 @@ impl Placement {
         let in_cluster = cluster.transport().cluster_uid() != 0;
 
         let mut closed = Vec::new();
-        for group in &cluster.spec.groups {
-            let Some(id) = group
-                .id
-                .filter(|&id| cluster.spec.takes_over(&group.name, id))
-            else {
-                continue;
-            };
+        for (group, id) in cluster.spec.takeovers() {
             let is_member = group.voters.contains(&me) || group.learners.contains(&me);
             // A cluster node that does not store the group has left it.
             let is_here = if in_cluster {
