@@ -45,8 +45,11 @@ pub struct Oracle {
     /// Each event, as the first replica has applied it. There are several only where a
     /// history was allowed to fork.
     seeds: RefCell<BTreeMap<Era, BTreeMap<Position, BTreeSet<Event>>>>,
-    /// The events from before [`Self::start_over`], which replicas may still replay.
+    /// The events from before [`Self::start_over`] or [`Self::lose_majority`], which replicas may still
+    /// replay.
     former: RefCell<BTreeSet<Event>>,
+    /// The shards that have lost their majority, each with the time of its latest restore before that.
+    lost: RefCell<BTreeSet<(GroupName, Option<SystemTime>)>>,
     allows_forks: Cell<bool>,
     /// The highest fencing token that each shard has ever given out.
     tokens: RefCell<BTreeMap<GroupName, u64>>,
@@ -62,6 +65,7 @@ impl Oracle {
             problems,
             seeds: RefCell::default(),
             former: RefCell::default(),
+            lost: RefCell::default(),
             allows_forks: Cell::new(false),
             tokens: RefCell::default(),
         })));
@@ -91,6 +95,16 @@ impl Oracle {
             }
             !is_in_set
         });
+    }
+
+    /// Lets a repair commit the end of a survivor's log, which the lost majority may have replaced with
+    /// later entries. Those events precede the change of `restored_at`, and keep their old tokens.
+    pub(crate) fn lose_majority(&self, shard: &GroupName) {
+        let (mut seeds, mut former) = (self.seeds.borrow_mut(), self.former.borrow_mut());
+        for (era, positions) in seeds.iter_mut().filter(|it| it.0.0 == *shard) {
+            former.extend(std::mem::take(positions).into_values().flatten());
+            self.lost.borrow_mut().insert((shard.clone(), era.2));
+        }
     }
 
     /// Sets whether a shard may continue from an earlier event, as after a restore of its majority.
@@ -174,7 +188,11 @@ impl History {
         if !oracle.allows_forks.get() {
             oracle.check(known.len() == 1, "replicas have different events", context);
             let has_risen = *highest < context.fencing_token();
-            oracle.check(has_risen, "a fencing token has fallen", context);
+            let is_old = oracle
+                .lost
+                .borrow()
+                .contains(&(shard.clone(), self.restored_at));
+            oracle.check(has_risen || is_old, "a fencing token has fallen", context);
         }
         *highest = context.fencing_token().max(*highest);
     }

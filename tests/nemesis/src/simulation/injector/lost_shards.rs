@@ -18,6 +18,7 @@ use super::Injector;
 use super::disaster::{POLL_INTERVAL, Promise, REACTION, SERVE_TIMEOUT};
 use super::members::CHANGE_TIMEOUT;
 use crate::cluster::{Contents, Node, Tail};
+use crate::ledger::Oracle;
 use crate::simulation::schedule::{Disaster, Step};
 
 /// The time that one of a [`Disaster`]'s crash points stands for.
@@ -137,6 +138,13 @@ impl Injector {
         self.members.retain(|it| !lost.contains(it));
         let request = self.prepare_repair(lost.clone(), directory.path())?;
         let (caller, report) = self.plan_repair(&request).await?;
+        let lossy = || {
+            report
+                .groups
+                .iter()
+                .filter(|it| it.loss != DataLoss::Nothing)
+        };
+        lossy().for_each(|group| Oracle::get().lose_majority(&group.name));
         self.request_repair(caller, &request, Duration::ZERO);
         if let Some(second) = self.member_from(caller + 1) {
             self.request_repair(second.id, &request, self.patience());
@@ -154,11 +162,7 @@ impl Injector {
         let backed_up = self.cluster.online_backups().pop();
         let backed_up = backed_up.map(|backup| backup.began);
         let state = self.member_from(1).ok_or("no node runs")?.cluster_state();
-        for group in report
-            .groups
-            .iter()
-            .filter(|it| it.loss != DataLoss::Nothing)
-        {
+        for group in lossy() {
             if let Some(record) = state.groups.get(&group.name) {
                 intact.remove(&record.id);
             }
