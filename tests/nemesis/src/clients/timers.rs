@@ -277,12 +277,13 @@ impl Client {
         let Some(shard) = replicas.first().and_then(|it| it.1.app.shard(&self.group)) else {
             return self.violate("no node runs the shard".to_owned());
         };
-        let mut stored = match shard.read(|it| it.timers.clone()).await {
+        let stored = match shard.read(|it| it.timers.clone()).await {
             Ok(stored) => stored,
             Err(error) => return self.violate(format!("the timers cannot be read: {error}")),
         };
-        let (stored, timers) = (stored.split_off(&self.first), lock(&self.timers).clone());
-        for number in timers.keys().chain(stored.keys()) {
+        let timers = lock(&self.timers).clone();
+        let own = stored.range(self.first..).map(|(number, _)| number);
+        for number in timers.keys().chain(own) {
             let (is_seen, fired) = (timers.get(number), stored.get(number).map(|it| it.fired));
             if (is_seen, fired) != (Some(&true), Some(1)) {
                 return self.violate(format!(

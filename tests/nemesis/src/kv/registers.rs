@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use openraft::type_config::alias::StoredMembershipOf;
 use quicraft_manager::{CommandId, SessionLimits, SessionTable};
 use quicraft_transport::internal::{Codec as _, RaftCodec};
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Full, KvCommand, Order, Request};
@@ -85,8 +86,8 @@ pub(super) struct State {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Content {
     registers: BTreeMap<u64, u64>,
-    /// How often each operation has been executed.
-    executions: BTreeMap<u64, u32>,
+    /// How often each operation has been executed. Clones share its memory.
+    executions: RedBlackTreeMapSync<u64, u32>,
     sessions: SessionTable<bool>,
     digest: u64,
 }
@@ -95,7 +96,7 @@ impl Default for Content {
     fn default() -> Self {
         Self {
             registers: BTreeMap::new(),
-            executions: BTreeMap::new(),
+            executions: RedBlackTreeMapSync::new_sync(),
             sessions: SessionTable::new(SESSION_LIMITS),
             digest: 0,
         }
@@ -133,7 +134,8 @@ impl Content {
     pub(super) fn apply(&mut self, index: u64, command: Option<Decoded>) -> Option<bool> {
         let took = command.and_then(|Decoded { request, id, .. }| {
             let mut execute = || {
-                *self.executions.entry(request.operation).or_default() += 1;
+                let earlier = self.executions.get(&request.operation).unwrap_or(&0);
+                self.executions.insert_mut(request.operation, earlier + 1);
                 let value = self.registers.get(&request.register).copied();
                 let new = match request.change {
                     Change::Write(new) => new,

@@ -3,13 +3,13 @@
 //! Release 2 applies commands differently, sets a timer when it is switched to, and adds a field to
 //! its responses even before that.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use quicraft::Context;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::oracle::{History, Oracle};
@@ -116,7 +116,8 @@ impl Default for Padding {
     }
 }
 
-/// The registers and the timers of one shard.
+/// The registers and the timers of one shard. Every commit of a durable state keeps a clone, so the
+/// collections that grow with the run share their memory.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Ledger {
     padding: Padding,
@@ -125,9 +126,9 @@ pub struct Ledger {
     /// The records, which only named shards have.
     pub records: Vec<Record>,
     /// All timers that have been set, by number.
-    pub timers: BTreeMap<u64, Timer>,
+    pub timers: RedBlackTreeMapSync<u64, Timer>,
     /// The timers that have not fired, with the times at which they are due.
-    pending: BTreeSet<(SystemTime, u64)>,
+    pending: RedBlackTreeSetSync<(SystemTime, u64)>,
     /// The number of timers in the backlog, and the time at which one of them last fired.
     backlog: (u32, Option<SystemTime>),
     /// The number of timers in all backlogs so far.
@@ -289,8 +290,8 @@ impl Ledger {
         }
         let set = context.time();
         let (due, fired) = (set + delay, 0);
-        self.timers.insert(number, Timer { set, due, fired });
-        self.pending.insert((due, number));
+        self.timers.insert_mut(number, Timer { set, due, fired });
+        self.pending.insert_mut((due, number));
         due
     }
 
@@ -307,10 +308,14 @@ impl Ledger {
             return;
         }
         self.history.record(context, None);
-        let timer = self.pending.pop_first();
+        let timer = self.pending.first().copied();
         let is_due = timer.is_some_and(|(due, _)| due <= context.time());
         Oracle::get().check(is_due, "a timer has fired early", context);
-        if let Some(timer) = timer.and_then(|(_, number)| self.timers.get_mut(&number)) {
+        let Some((due, number)) = timer else {
+            return;
+        };
+        self.pending.remove_mut(&(due, number));
+        if let Some(timer) = self.timers.get_mut(&number) {
             timer.fired += 1;
         }
     }
