@@ -100,11 +100,18 @@ impl Oracle {
     /// Lets a repair commit the end of a survivor's log, which the lost majority may have replaced with
     /// later entries. Those events precede the change of `restored_at`, and keep their old tokens.
     pub(crate) fn lose_majority(&self, shard: &GroupName) {
-        let (mut seeds, mut former) = (self.seeds.borrow_mut(), self.former.borrow_mut());
-        for (era, positions) in seeds.iter_mut().filter(|it| it.0.0 == *shard) {
-            former.extend(std::mem::take(positions).into_values().flatten());
-            self.lost.borrow_mut().insert((shard.clone(), era.2));
+        for ((name, _, restored_at), positions) in self.seeds.borrow_mut().iter_mut() {
+            if name == shard {
+                let events = std::mem::take(positions).into_values().flatten();
+                self.former.borrow_mut().extend(events);
+                self.lost.borrow_mut().insert((name.clone(), *restored_at));
+            }
         }
+    }
+
+    /// Requires rising tokens again, because the repaired shards have applied their old entries.
+    pub(crate) fn finish_repair(&self) {
+        self.lost.borrow_mut().clear();
     }
 
     /// Sets whether a shard may continue from an earlier event, as after a restore of its majority.

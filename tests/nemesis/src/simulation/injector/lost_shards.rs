@@ -138,13 +138,14 @@ impl Injector {
         self.members.retain(|it| !lost.contains(it));
         let request = self.prepare_repair(lost.clone(), directory.path())?;
         let (caller, report) = self.plan_repair(&request).await?;
-        let lossy = || {
-            report
-                .groups
-                .iter()
-                .filter(|it| it.loss != DataLoss::Nothing)
-        };
-        lossy().for_each(|group| Oracle::get().lose_majority(&group.name));
+        let lossy: Vec<_> = report
+            .groups
+            .iter()
+            .filter(|group| group.loss != DataLoss::Nothing)
+            .collect();
+        for group in &lossy {
+            Oracle::get().lose_majority(&group.name);
+        }
         self.request_repair(caller, &request, Duration::ZERO);
         if let Some(second) = self.member_from(caller + 1) {
             self.request_repair(second.id, &request, self.patience());
@@ -158,11 +159,12 @@ impl Injector {
         self.await_repair(caller, &request, may_return.then_some(other))
             .await?;
         let contents = self.read_everywhere().await?;
+        Oracle::get().finish_repair();
         let mut intact = contents.clone();
         let backed_up = self.cluster.online_backups().pop();
         let backed_up = backed_up.map(|backup| backup.began);
         let state = self.member_from(1).ok_or("no node runs")?.cluster_state();
-        for group in lossy() {
+        for group in lossy {
             if let Some(record) = state.groups.get(&group.name) {
                 intact.remove(&record.id);
             }
