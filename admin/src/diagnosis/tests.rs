@@ -487,6 +487,17 @@ fn dead_node_and_restored_node_without_a_replica_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn restore_is_finished_without_waiting_for_a_node_that_is_starting() {
+    let change = |id, node: &mut Value| {
+        with_symptom(&[1], "starting")(id, node);
+        with_symptom(&[2, 3], "restored")(id, node);
+    };
+    let diagnosis = diagnose_with(1, &[], change, with_voters(&["down", "storing", "storing"]));
+    let finish = Step::FinishRestore { on: [2, 3].into() };
+    assert_eq!(advice_for(&diagnosis, "restored").step, finish);
+}
+
+#[test]
 fn repair_is_advised_if_only_a_dead_node_has_the_data_of_a_shard() {
     let steps_if_lost = |life_of_second| {
         let change_shard = |shard: &mut Value| {

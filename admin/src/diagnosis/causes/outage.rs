@@ -27,6 +27,8 @@ pub(super) struct Outage<'a> {
     /// The nodes that are expected back, because they are restarting, or are running and only lack
     /// some links.
     returning: BTreeSet<u64>,
+    /// The returning nodes that only have replicas left to open.
+    opening: BTreeSet<u64>,
     /// The nodes that are connected, but do not vote because they were restored.
     restored: BTreeSet<u64>,
     /// The nodes that respond, but have replicas that do not work until an operator has fixed them.
@@ -60,6 +62,7 @@ impl<'a> Outage<'a> {
             responding: overview.responding_nodes().map(|node| node.node).collect(),
             doubtful: BTreeSet::new(),
             returning: BTreeSet::new(),
+            opening: BTreeSet::new(),
             restored: BTreeSet::new(),
             broken: BTreeSet::new(),
         };
@@ -75,8 +78,11 @@ impl<'a> Outage<'a> {
             let is_opening =
                 node.has_symptom(SymptomKind::Starting) && awaits_replica(overview, node.node);
             let is_cut_off = node.is_hidden && !outage.doubtful.contains(&node.node);
-            if is_opening || is_cut_off || node.has_symptom(SymptomKind::Stopping) {
+            if is_cut_off || node.has_symptom(SymptomKind::Stopping) {
                 outage.returning.insert(node.node);
+            }
+            if is_opening && outage.returning.insert(node.node) {
+                outage.opening.insert(node.node);
             }
             if node.has_symptom(SymptomKind::Restored) {
                 outage.restored.insert(node.node);
@@ -255,7 +261,10 @@ impl<'a> Outage<'a> {
             let text = "wait until the node has caught up; if a peer still refuses it, run `quicraft forget` there";
             return Step::other(text).into();
         }
-        for absent in [&self.returning, &self.doubtful] {
+        // A node may be unable to start until the restore is finished. Finishing it loses none of that
+        // node's writes, because a restored replica waits for every replica that is being opened.
+        let unreachable = &self.returning - &self.opening;
+        for absent in [&unreachable, &self.doubtful] {
             let nodes: BTreeSet<_> = absent.difference(&self.restored).copied().collect();
             if !nodes.is_empty() {
                 return Step::Await { nodes }.into();
