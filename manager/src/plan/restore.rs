@@ -48,11 +48,30 @@ pub(crate) struct Sighting<L> {
     pub(crate) node: Option<u64>,
 }
 
+/// The entries that a replica has committed on its outdated copy, before the restore was detected.
+/// Their IDs may fit into the history that the copy has missed, or even be the same.
+#[derive(Clone, Debug)]
+pub(crate) struct Branch<L> {
+    /// The last entry of the copy.
+    pub(crate) start: Option<L>,
+    /// The members that had no link to this node while it committed those entries.
+    pub(crate) outsiders: BTreeSet<u64>,
+}
+
+impl<L: Ord> Branch<L> {
+    /// Returns whether the `replica` on `node` has continued the copy with other entries.
+    fn conflicts_with(&self, node: u64, replica: &Replica<L>) -> bool {
+        let last = replica.history.last.as_ref().map(|entry| &entry.id);
+        self.outsiders.contains(&node) && last > self.start.as_ref()
+    }
+}
+
 /// Returns the outcome for the replica `own` on the node `me`, and updates the most recent log that it
 /// has `seen`. Without a permission, the replica neither votes nor starts elections.
 pub(crate) fn decide<L: Ord + Clone>(
     me: u64,
     own: &Replica<L>,
+    branch: Option<&Branch<L>>,
     findings: &BTreeMap<u64, Finding<L>>,
     seen: &mut Option<Sighting<L>>,
 ) -> (RestoreOutcome, Option<Permission<L>>) {
@@ -61,6 +80,11 @@ pub(crate) fn decide<L: Ord + Clone>(
     for (&node, finding) in findings {
         match finding {
             Finding::Silent => return (RestoreOutcome::AwaitsResponse { node }, None),
+            Finding::Voter(replica)
+                if branch.is_some_and(|branch| branch.conflicts_with(node, replica)) =>
+            {
+                return (RestoreOutcome::Diverged { nodes: [me, node] }, None);
+            }
             Finding::Voter(replica) => match replica.history.compare(&newest.history) {
                 Recency::Newer => {
                     source = node;
@@ -141,6 +165,7 @@ mod tests {
         decide(
             2,
             &replica(OWN, false),
+            None,
             &[(1, first), (3, third)].into(),
             &mut None,
         )
@@ -177,14 +202,35 @@ mod tests {
     fn replica_waits_for_the_most_recent_voter_that_it_has_seen() {
         let own = replica(OWN, false);
         let mut seen = None;
-        decide(2, &own, &[(1, voter(NEWER))].into(), &mut seen);
+        decide(2, &own, None, &[(1, voter(NEWER))].into(), &mut seen);
         assert_eq!(
-            decide(2, &own, &[(1, Finding::Absent)].into(), &mut seen),
+            decide(2, &own, None, &[(1, Finding::Absent)].into(), &mut seen),
             (
                 RestoreOutcome::AwaitsSource { node: Some(1) },
                 permitted(NEWER, false)
             )
         );
+    }
+
+    #[test]
+    fn branch_conflicts_with_an_outsider_that_has_continued_the_copy() {
+        const COPY: Id = (1, 5);
+        let branch = Branch {
+            start: Some(COPY),
+            outsiders: [1].into(),
+        };
+        let outcome = |node, finding| {
+            let findings = [(node, finding)].into();
+            decide(2, &replica(OWN, false), Some(&branch), &findings, &mut None).0
+        };
+        // None of these IDs contradicts this replica's.
+        for last in [(1, 6), OWN, NEWER, (3, 110)] {
+            let diverged = RestoreOutcome::Diverged { nodes: [2, 1] };
+            assert_eq!(outcome(1, voter(last)), diverged, "{last:?}");
+            assert!(!outcome(3, voter(last)).is_blocked(), "{last:?}");
+        }
+        assert!(!outcome(1, voter(COPY)).is_blocked());
+        assert!(!outcome(1, Finding::Absent).is_blocked());
     }
 
     #[test]

@@ -215,6 +215,77 @@ async fn leader_of_an_undetected_restore_steps_down_once_it_is_refused() {
     }
 }
 
+/// Protocol rule M20: the restored nodes have acknowledged more writes than node 1 holds, and in a later
+/// term, so the log IDs alone would make their history look like a continuation of node 1's.
+#[tokio::test(start_paused = true)]
+async fn writes_of_an_undetected_restore_wait_for_the_operator_to_choose_a_history() {
+    for timing in TIMINGS {
+        let mut cluster = with_outdated_copies(timing).await;
+        cluster.crash(1);
+        cluster.begin_all(&[2, 3]).await;
+        until!(cluster.node(2).leader(&orders(0)).is_some());
+        until!(cluster.read(2).await.is_ok());
+        for leader in [2, 3].repeat(LOST_WRITES) {
+            cluster.transfer(2, &orders(0), leader).await;
+            cluster.try_write(2, "on the copies").await.unwrap();
+        }
+
+        cluster.begin(1).await;
+        for node in [2, 3] {
+            until!(restore_state(&cluster, node) == RestoreState::Behind);
+        }
+        forget(&cluster, &[1, 2, 3]).await;
+        let (second, third) = join!(finish(&cluster, 2), finish(&cluster, 3));
+        assert_eq!(second, RestoreOutcome::Diverged { nodes: [2, 1] });
+        assert_eq!(third, RestoreOutcome::Diverged { nodes: [3, 1] });
+        cluster.try_write(2, "too early").await.unwrap_err();
+
+        cluster.crash(1);
+        until!(cluster.try_write(2, "later").await.is_ok());
+        until!(count(&cluster, 2, "later") > 0);
+        assert_eq!(count(&cluster, 2, "on the copies"), 2 * LOST_WRITES);
+    }
+}
+
+/// Protocol rule M20: the live nodes have committed entries since they started, but together with node 3.
+#[tokio::test(start_paused = true)]
+async fn live_nodes_that_believed_a_copy_from_a_drill_have_one_history() {
+    let mut cluster = ManagedCluster::of(3, 1).await;
+    cluster.crash_all(&[1, 2, 3]);
+    let live = [1, 2, 3].map(|node| (node, cluster.host(node).back_up()));
+    cluster.begin_all(&[1, 2, 3]).await;
+    until!(is_linked(&cluster, 3, 1) && is_linked(&cluster, 3, 2));
+    cluster.all_formed().await;
+    cluster.crash_all(&[1, 2, 3]);
+    let drilled = cluster.host(3).back_up();
+
+    for (node, backup) in &live {
+        cluster.host(*node).restore(backup);
+    }
+    cluster.begin_all(&[1, 2, 3]).await;
+    cluster.all_formed().await;
+    cluster.try_write(3, "live").await.unwrap();
+    until!(count(&cluster, 1, "live") == 1 && count(&cluster, 2, "live") == 1);
+    cluster.crash(3);
+    let real = cluster.host(3).back_up();
+
+    // The copy is told that the live nodes are outdated, and they believe its refusal.
+    cluster.host(3).restore(&drilled);
+    cluster.begin(3).await;
+    for node in [1, 2] {
+        cluster.node(3).transport.forget_peer(node_id(node));
+        cluster.node(3).transport.unpark(node_id(node));
+        until!(restore_state(&cluster, node) == RestoreState::Behind);
+    }
+    cluster.crash(3);
+    cluster.host(3).restore(&real);
+    cluster.begin(3).await;
+    forget(&cluster, &[1, 2, 3]).await;
+    join!(finish(&cluster, 1), finish(&cluster, 2));
+    until!(cluster.try_write(1, "later").await.is_ok());
+    assert_eq!(count(&cluster, 1, "live"), 1);
+}
+
 /// Protocol rule A10: the refusals of node 1 concern a restore that is over.
 #[tokio::test(start_paused = true)]
 async fn node_that_has_missed_a_restore_does_not_stop_the_majority() {

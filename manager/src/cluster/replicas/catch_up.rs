@@ -131,18 +131,24 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         let restore = &self.cluster.progress.restore;
         let id = self.group.id().get();
         let mut phase = restore.phase_in(id);
+        let mut branch = None;
         loop {
             let catching_up = async {
                 match phase {
                     RestorePhase::Normal => std::future::pending().await,
                     RestorePhase::Behind => Box::pin(self.await_leader(returned)).await,
-                    RestorePhase::Forced => Box::pin(self.elect_leader(returned)).await,
+                    RestorePhase::Forced => {
+                        Box::pin(self.elect_leader(returned, branch.as_ref())).await
+                    }
                 }
             };
             tokio::select! {
                 biased;
                 () = restore.until(|| restore.phase_in(id) != phase) => {}
                 () = catching_up => break,
+            }
+            if phase == RestorePhase::Normal {
+                branch = self.branch();
             }
             phase = restore.phase_in(id);
             if phase == RestorePhase::Normal {

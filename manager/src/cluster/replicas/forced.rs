@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use openraft::RaftTypeConfig;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::LogIdOf;
+use quicraft_transport::NodeId;
 use tokio::time::timeout_at;
 
 use super::catch_up::CatchUp;
@@ -15,7 +17,7 @@ use crate::data::backup::{RaftHead, decode};
 use crate::data::restore::RestoreOutcome;
 use crate::group::Returned;
 use crate::plan::repair::ReplicaState;
-use crate::plan::restore::{Finding, Replica, Sighting, decide};
+use crate::plan::restore::{Branch, Finding, Replica, Sighting, decide};
 
 /// The facts that a replica keeps from one decision to the next.
 struct Election<L> {
@@ -26,8 +28,33 @@ struct Election<L> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
+    /// Returns what the replica has committed on its copy, if anything. Call this when the restore is
+    /// detected, because any later entries come from a leader that knows of it.
+    pub(super) fn branch(&self) -> Option<Branch<LogIdOf<C>>> {
+        let raft = &self.group.inner.raft;
+        let start = raft.restrictions.opened_with.clone();
+        let has_committed = raft.now.borrow_watched().local_committed > start;
+        if !has_committed {
+            return None;
+        }
+
+        let transport = self.cluster.transport();
+        let outsiders = self
+            .cluster
+            .other_members()
+            .into_iter()
+            .filter(|&node| transport.peer(node).status().links_total == 0)
+            .map(NodeId::get)
+            .collect();
+        Some(Branch { start, outsiders })
+    }
+
     /// Catches up with a leader, and helps to elect one for as long as there is none.
-    pub(super) async fn elect_leader(&self, returned: &Returned<C>) {
+    pub(super) async fn elect_leader(
+        &self,
+        returned: &Returned<C>,
+        branch: Option<&Branch<LogIdOf<C>>>,
+    ) {
         self.update_elections();
         let mut election = Election {
             has_forked: false,
@@ -35,7 +62,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         };
         while !returned.has_caught_up() {
             let Ok(point) = self.ask_floor().await else {
-                self.support_newest_log(returned, &mut election).await;
+                self.support_newest_log(returned, branch, &mut election)
+                    .await;
                 self.cluster.pause().await;
                 continue;
             };
@@ -59,6 +87,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
     async fn support_newest_log(
         &self,
         returned: &Returned<C>,
+        branch: Option<&Branch<LogIdOf<C>>>,
         election: &mut Election<LogIdOf<C>>,
     ) {
         let cluster = &self.cluster;
@@ -91,7 +120,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         if restore.take_given_up(self.group.id().get()) {
             election.seen = None;
         }
-        let (outcome, permission) = decide(cluster.me(), &own, &findings, &mut election.seen);
+        let (outcome, permission) =
+            decide(cluster.me(), &own, branch, &findings, &mut election.seen);
 
         // Do not fork a group without any log. It has no history to abandon, and must stay empty
         // for its bootstrap.

@@ -54,6 +54,8 @@ type StandingOf<C> = Standing<CommittedLeaderIdOf<C>, LogIdOf<C>>;
 /// The restrictions on voting, starting elections and following a leader that apply while this node
 /// may lack entries that it once acknowledged in a group.
 pub(crate) struct Restrictions<C: RaftTypeConfig> {
+    /// The last entry that the replica had when it was opened. After a restore, the copy ends there.
+    pub(crate) opened_with: Option<LogIdOf<C>>,
     /// The restriction for a node that left the group and rejoined it. `None` for any other node.
     pub(crate) rejoin: Option<Returned<C>>,
     /// The restriction for a node that was restored from an older copy of its data. It is set for
