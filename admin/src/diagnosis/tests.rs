@@ -487,14 +487,20 @@ fn dead_node_and_restored_node_without_a_replica_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn restore_is_finished_without_waiting_for_a_node_that_is_starting() {
-    let change = |id, node: &mut Value| {
-        with_symptom(&[1], "starting")(id, node);
-        with_symptom(&[2, 3], "restored")(id, node);
+fn restore_waits_for_a_starting_node_only_until_its_replicas_are_open() {
+    let step = |life_of_first| {
+        let change = |id, node: &mut Value| {
+            with_symptom(&[1], "starting")(id, node);
+            with_symptom(&[2, 3], "restored")(id, node);
+        };
+        let change_shard = |shard: &mut Value| {
+            with_voters(&["down", "storing", "storing"])(shard);
+            shard["members"][0]["life"] = json!(life_of_first);
+        };
+        advice_for(&diagnose_with(1, &[], change, change_shard), "restored").step
     };
-    let diagnosis = diagnose_with(1, &[], change, with_voters(&["down", "storing", "storing"]));
-    let finish = Step::FinishRestore { on: [2, 3].into() };
-    assert_eq!(advice_for(&diagnosis, "restored").step, finish);
+    assert_eq!(step("dead"), Step::Await { nodes: [1].into() });
+    assert_eq!(step("alive"), Step::FinishRestore { on: [2, 3].into() });
 }
 
 #[test]

@@ -27,8 +27,8 @@ pub(super) struct Outage<'a> {
     /// The nodes that are expected back, because they are restarting, or are running and only lack
     /// some links.
     returning: BTreeSet<u64>,
-    /// The returning nodes that only have replicas left to open.
-    opening: BTreeSet<u64>,
+    /// The returning nodes whose replicas are all open, and only need leaders to fill them.
+    unfilled: BTreeSet<u64>,
     /// The nodes that are connected, but do not vote because they were restored.
     restored: BTreeSet<u64>,
     /// The nodes that respond, but have replicas that do not work until an operator has fixed them.
@@ -62,7 +62,7 @@ impl<'a> Outage<'a> {
             responding: overview.responding_nodes().map(|node| node.node).collect(),
             doubtful: BTreeSet::new(),
             returning: BTreeSet::new(),
-            opening: BTreeSet::new(),
+            unfilled: BTreeSet::new(),
             restored: BTreeSet::new(),
             broken: BTreeSet::new(),
         };
@@ -81,8 +81,11 @@ impl<'a> Outage<'a> {
             if is_cut_off || node.has_symptom(SymptomKind::Stopping) {
                 outage.returning.insert(node.node);
             }
-            if is_opening && outage.returning.insert(node.node) {
-                outage.opening.insert(node.node);
+            if is_opening {
+                let is_new = outage.returning.insert(node.node);
+                if is_new && has_opened_all(overview, node.node) {
+                    outage.unfilled.insert(node.node);
+                }
             }
             if node.has_symptom(SymptomKind::Restored) {
                 outage.restored.insert(node.node);
@@ -261,10 +264,9 @@ impl<'a> Outage<'a> {
             let text = "wait until the node has caught up; if a peer still refuses it, run `quicraft forget` there";
             return Step::other(text).into();
         }
-        // A node may be unable to start until the restore is finished. Finishing it loses none of that
-        // node's writes, because a restored replica waits for every replica that is being opened.
-        let unreachable = &self.returning - &self.opening;
-        for absent in [&unreachable, &self.doubtful] {
+        // An empty replica may get a leader only once the restore is finished, so do not wait for it.
+        let awaited = &self.returning - &self.unfilled;
+        for absent in [&awaited, &self.doubtful] {
             let nodes: BTreeSet<_> = absent.difference(&self.restored).copied().collect();
             if !nodes.is_empty() {
                 return Step::Await { nodes }.into();
@@ -334,6 +336,21 @@ fn awaits_replica(overview: &Overview, node: u64) -> bool {
         .any(|group| is_down_in(group, node) && !is_empty_on_responding_nodes(overview, group))
 }
 
+/// Returns whether every replica of `node` that counts as down is open, and so is merely empty.
+fn has_opened_all(overview: &Overview, node: u64) -> bool {
+    overview
+        .groups
+        .iter()
+        .all(|group| !is_down_in(group, node) || is_open_in(group, node))
+}
+
+fn is_open_in(group: &GroupSeen, node: u64) -> bool {
+    group
+        .members
+        .iter()
+        .any(|member| member.node == node && !member.is_down())
+}
+
 fn is_down_in(group: &GroupSeen, node: u64) -> bool {
     group
         .verdict
@@ -348,11 +365,9 @@ pub(super) fn is_empty_on_responding_nodes(overview: &Overview, group: &GroupSee
         return false;
     }
     let is_empty = |node: &NodeSeen| {
-        let is_open = group
-            .members
-            .iter()
-            .any(|member| member.node == node.node && !member.is_down());
-        is_open && is_down_in(group, node.node) && node.has_symptom(SymptomKind::Starting)
+        is_open_in(group, node.node)
+            && is_down_in(group, node.node)
+            && node.has_symptom(SymptomKind::Starting)
     };
     let verdict = &group.verdict;
     let mut voters = overview
