@@ -48,13 +48,13 @@ pub(crate) struct Sighting<L> {
     pub(crate) node: Option<u64>,
 }
 
-/// The entries that a replica has committed on its outdated copy, before the restore was detected.
+/// Records that a replica committed entries on its outdated copy, before the restore was detected.
 /// Their IDs may fit into the history that the copy has missed, or even be the same.
 #[derive(Clone, Debug)]
 pub(crate) struct Branch<L> {
     /// The last entry of the copy.
     pub(crate) start: Option<L>,
-    /// The members that had no link to this node while it committed those entries.
+    /// The members that had no link to this node between its start and the detection.
     pub(crate) outsiders: BTreeSet<u64>,
 }
 

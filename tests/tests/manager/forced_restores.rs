@@ -247,7 +247,7 @@ async fn writes_of_an_undetected_restore_wait_for_the_operator_to_choose_a_histo
     }
 }
 
-/// Protocol rule M20: the live nodes have committed entries since they started, but together with node 3.
+/// Protocol rule M20: the live nodes have committed entries since they started, but node 3 took part in that.
 #[tokio::test(start_paused = true)]
 async fn live_nodes_that_believed_a_copy_from_a_drill_have_one_history() {
     let mut cluster = ManagedCluster::of(3, 1).await;
@@ -269,7 +269,7 @@ async fn live_nodes_that_believed_a_copy_from_a_drill_have_one_history() {
     cluster.crash(3);
     let real = cluster.host(3).back_up();
 
-    // The copy is told that the live nodes are outdated, and they believe its refusal.
+    // With `forget_peer` on the copy, the live nodes accept its refusal instead of refusing it in turn.
     cluster.host(3).restore(&drilled);
     cluster.begin(3).await;
     for node in [1, 2] {

@@ -28,8 +28,8 @@ struct Election<L> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
-    /// Returns what the replica has committed on its copy, if anything. Call this when the restore is
-    /// detected, because any later entries come from a leader that knows of it.
+    /// Returns the replica's branch, or `None` if it has committed nothing beyond its copy. Call this as
+    /// soon as the restore is detected, before the replica catches up with a leader.
     pub(super) fn branch(&self) -> Option<Branch<LogIdOf<C>>> {
         let raft = &self.group.inner.raft;
         let start = raft.restrictions.opened_with.clone();
