@@ -45,7 +45,7 @@ pub(crate) const PLAN: [(&str, &str, &str); 14] = [
     ("large-state", "--mib 1024", "--mib 16"),
     (
         "cluster",
-        "--clients 1,64,1024 --seconds 0.5 --rounds 3",
+        "--clients 1,64,1024 --seconds 0.5 --rounds 9",
         "--clients 64 --seconds 0.05 --rounds 1",
     ),
     (
