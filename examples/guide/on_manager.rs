@@ -135,11 +135,12 @@ async fn remove(
 }
 
 /// Reads a key on any node. The read sees every write that was acknowledged before it.
-pub async fn get(group: &AppGroup, key: &'static str) -> Result<Option<String>, RequestError> {
+pub async fn get(group: &AppGroup, key: &str) -> Result<Option<String>, RequestError> {
     let deadline = Instant::now() + Duration::from_secs(10);
+    let key = key.to_owned();
     group
         .query(ReadPolicy::ReadIndex, deadline, move |machine: &Machine| {
-            machine.get(key)
+            machine.get(&key)
         })
         .await
 }
