@@ -504,6 +504,36 @@ fn restore_waits_for_a_starting_node_only_until_its_replicas_are_open() {
 }
 
 #[test]
+fn restore_does_not_wait_for_a_starting_node_to_open_a_broken_replica() {
+    let change = |id, node: &mut Value| {
+        with_symptom(&[2, 3], "restored")(id, node);
+        if id == 1 {
+            node["vitals"]["symptoms"] = json!([
+                { "reason": "cannot_open", "detail": "", "groups": ["notes/0"] },
+                { "reason": "starting", "detail": "", "groups": [] },
+            ]);
+        }
+    };
+    let change_shard = |shard: &mut Value| {
+        with_voters(&["down", "storing", "storing"])(shard);
+        shard["members"][0]["life"] = json!("dead");
+    };
+    let advice = advice_for(&diagnose_with(1, &[], change, change_shard), "restored");
+    assert_eq!(advice.step, Step::Fix { nodes: [1].into() });
+}
+
+#[test]
+fn dead_node_is_given_up_without_waiting_for_an_empty_replica_that_needs_the_restore() {
+    let change = |id, node: &mut Value| {
+        with_symptom(&[1], "starting")(id, node);
+        with_symptom(&[2], "restored")(id, node);
+    };
+    let diagnosis = diagnose_with(1, &[3], change, with_voters(&["down", "storing", "down"]));
+    let steps = advice_for(&diagnosis, "not responding").if_lost;
+    assert_eq!(steps.first(), Some(&Step::FinishRestore { on: [2].into() }));
+}
+
+#[test]
 fn repair_is_advised_if_only_a_dead_node_has_the_data_of_a_shard() {
     let steps_if_lost = |life_of_second| {
         let change_shard = |shard: &mut Value| {

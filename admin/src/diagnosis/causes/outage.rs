@@ -27,7 +27,7 @@ pub(super) struct Outage<'a> {
     /// The nodes that are expected back, because they are restarting, or are running and only lack
     /// some links.
     returning: BTreeSet<u64>,
-    /// The returning nodes whose replicas are all open, and only need leaders to fill them.
+    /// The returning nodes that have no replica left to open, and only need leaders to fill the empty ones.
     unfilled: BTreeSet<u64>,
     /// The nodes that are connected, but do not vote because they were restored.
     restored: BTreeSet<u64>,
@@ -83,7 +83,7 @@ impl<'a> Outage<'a> {
             }
             if is_opening {
                 let is_new = outage.returning.insert(node.node);
-                if is_new && has_opened_all(overview, node.node) {
+                if is_new && has_finished_opening(overview, node) {
                     outage.unfilled.insert(node.node);
                 }
             }
@@ -239,6 +239,9 @@ impl<'a> Outage<'a> {
         // The advice for a restored node waits for the doubtful nodes, so do not wait for it in turn.
         // Its readmission does come first, because it cannot finish its restore before that.
         let mut awaited = &self.returning - &self.restored;
+        if self.needs_restored() {
+            awaited = &awaited - &self.unfilled;
+        }
         awaited.extend(self.readmissions().into_keys());
         if is_down && !awaited.is_empty() {
             advice.if_lost.push(Step::Await { nodes: awaited });
@@ -336,12 +339,19 @@ fn awaits_replica(overview: &Overview, node: u64) -> bool {
         .any(|group| is_down_in(group, node) && !is_empty_on_responding_nodes(overview, group))
 }
 
-/// Returns whether every replica of `node` that counts as down is open, and so is merely empty.
-fn has_opened_all(overview: &Overview, node: u64) -> bool {
+/// Returns whether every replica of `node` that counts as down is either open and empty, or broken.
+fn has_finished_opening(overview: &Overview, node: &NodeSeen) -> bool {
+    let is_broken_in = |group: &GroupSeen| {
+        BREAKAGES
+            .iter()
+            .filter_map(|&kind| node.symptom(kind))
+            .any(|symptom| symptom.groups.contains(&group.name))
+    };
     overview
         .groups
         .iter()
-        .all(|group| !is_down_in(group, node) || is_open_in(group, node))
+        .filter(|group| is_down_in(group, node.node))
+        .all(|group| is_open_in(group, node.node) || is_broken_in(group))
 }
 
 fn is_open_in(group: &GroupSeen, node: u64) -> bool {
