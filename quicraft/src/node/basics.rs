@@ -49,7 +49,8 @@ impl Node {
     }
 
     /// Waits until this node is a member of its cluster and every shard has a leader. A new cluster
-    /// also waits for its initial members.
+    /// also waits for its initial members. The [health report](Self::health) can become ready a
+    /// little later, because it also waits for the responses of the other nodes.
     ///
     /// # Errors
     ///

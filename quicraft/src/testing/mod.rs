@@ -45,12 +45,13 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_manager::health::{Health, Reason};
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::{Comparison, GroupSelection, MetaState, NodeStanding};
 use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
 use tempfile::TempDir;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::clock::Clock;
 use self::network::{Blocked, Socket};
@@ -62,6 +63,13 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for the running members to connect to each other, or to finish a switch.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often to read the health report of a starting node. The end of a start raises no event.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Debug, thiserror::Error)]
+#[error("node {0} is {1}")]
+struct StillStarting(u64, Health);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -136,6 +144,9 @@ impl TestCluster {
             node.wait_until_ready(FORMATION_TIMEOUT).await?;
         }
         cluster.finish_switch().await;
+        for node in cluster.nodes() {
+            started(node).await?;
+        }
         Ok(cluster)
     }
 
@@ -528,6 +539,24 @@ async fn linked(nodes: &[&Node], cluster: &MetaState) {
                 }
             }
         }
+    }
+}
+
+/// Waits until the health report of `node` no longer says that it is starting. That can be later
+/// than the formation of the cluster, because a follower first has to probe its leaders.
+async fn started(node: &Node) -> Result<(), Error> {
+    let deadline = Instant::now() + FORMATION_TIMEOUT;
+    let is_starting = |reason: &Reason| matches!(reason, Reason::Starting { .. });
+    loop {
+        let health = node.health();
+        if !health.reasons.iter().any(is_starting) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let error = StillStarting(node.id(), health);
+            return Err(Error::new(ErrorKind::Unavailable, error));
+        }
+        sleep(HEALTH_INTERVAL).await;
     }
 }
 

@@ -295,7 +295,8 @@ async fn copy_that_does_not_fit_is_announced_and_refused_until_it_fits() {
         })
     };
     eventually(|| missing() > Some(free / 2)).await;
-    assert!(first.health().is_ready());
+    let health = first.health();
+    assert!(health.is_ready(), "{health}");
     assert_eq!(probe.counts(), [0, 0]);
     let rebuilt = first.rebuild_replica(shard(&first).name(), 1).await;
     let error = format!("{:#}", rebuilt.unwrap_err());

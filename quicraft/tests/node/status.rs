@@ -6,6 +6,17 @@ use tokio::time::Instant;
 
 use crate::{PATIENCE, cluster, diagnosis_when, increment, shard, warns_of};
 
+/// On a fast machine, the cluster forms before the nodes have probed each other.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_test_cluster_is_ready_on_every_node() {
+    let cluster = cluster(2).await;
+    for node in cluster.nodes() {
+        let health = node.health();
+        assert!(health.is_ready(), "node {}: {health}", node.id());
+    }
+    cluster.shutdown().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn load_shows_the_shard_that_is_written() {
     let cluster = cluster(3).await;
@@ -48,7 +59,8 @@ async fn node_near_its_memory_limit_warns_and_keeps_serving() {
         warns_of(&diagnosis, "node 2") || warns_of(&diagnosis, "Node 2"),
         "{diagnosis:#?}"
     );
-    assert!(cluster.node(2).health().is_ready());
+    let health = cluster.node(2).health();
+    assert!(health.is_ready(), "{health}");
     assert_eq!(increment(cluster.node(2), "a").await, 1);
 
     inspector.set_memory_limit(1 << 50);
