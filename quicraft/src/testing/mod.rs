@@ -45,13 +45,13 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_manager::health::{Health, Reason};
+use quicraft_manager::health::Health;
 use quicraft_manager::replication::Rebalancing;
 use quicraft_manager::{Comparison, GroupSelection, MetaState, NodeStanding};
 use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
 use tempfile::TempDir;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::clock::Clock;
 use self::network::{Blocked, Socket};
@@ -69,7 +69,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, thiserror::Error)]
 #[error("node {0} is {1}")]
-struct StillStarting(u64, Health);
+struct NotReady(u64, Health);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -119,7 +119,8 @@ impl TestCluster {
     ///
     /// # Errors
     ///
-    /// Returns an error if a node cannot start, or if the cluster is not ready within a minute.
+    /// Returns an error if a node cannot start, if a shard fails meanwhile, or if the cluster is not
+    /// ready within a minute.
     pub async fn start(
         nodes: u64,
         configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
@@ -145,7 +146,7 @@ impl TestCluster {
         }
         cluster.finish_switch().await;
         for node in cluster.nodes() {
-            started(node).await?;
+            reports_ready(node).await?;
         }
         Ok(cluster)
     }
@@ -542,21 +543,22 @@ async fn linked(nodes: &[&Node], cluster: &MetaState) {
     }
 }
 
-/// Waits until the health report of `node` no longer says that it is starting. That can be later
-/// than the formation of the cluster, because a follower first has to probe its leaders.
-async fn started(node: &Node) -> Result<(), Error> {
+/// Waits until the health report of `node` is ready. That can be later than the formation of the
+/// cluster, because a follower first has to probe its leaders.
+async fn reports_ready(node: &Node) -> Result<(), Error> {
     let deadline = Instant::now() + FORMATION_TIMEOUT;
-    let is_starting = |reason: &Reason| matches!(reason, Reason::Starting { .. });
     loop {
         let health = node.health();
-        if !health.reasons.iter().any(is_starting) {
+        if health.is_ready() {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let error = StillStarting(node.id(), health);
+            let error = NotReady(node.id(), health);
             return Err(Error::new(ErrorKind::Unavailable, error));
         }
-        sleep(HEALTH_INTERVAL).await;
+        if let Ok(error) = timeout(HEALTH_INTERVAL, node.failed()).await {
+            return Err(error);
+        }
     }
 }
 
