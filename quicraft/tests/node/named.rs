@@ -130,6 +130,11 @@ async fn concurrent_creations_agree_and_leave_one_group() {
     let groups: BTreeSet<_> = shards.iter().map(Shard::name).collect();
     assert_eq!(groups.len(), 1);
     expect_groups(&cluster, 1).await;
+
+    // Every attempt uses up a number, and a busy node may need several.
+    let next = sets[0].create("next").await.unwrap();
+    let attempts = next.name().shard().unwrap();
+    assert!(attempts < 30, "{attempts} groups were begun");
     cluster.shutdown().await.unwrap();
 }
 

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
 use quicraft_transport::internal::limits::WAIT_MAX;
 use quicraft_transport::internal::{chance, lock};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
@@ -26,7 +26,7 @@ use crate::plan::voters::{Inputs, place_named};
 use crate::requests::control::halfway_to;
 use crate::{ClusterError, FactoryError, GroupName, NodeRecord};
 
-/// The number of shards that a node creates concurrently. Further callers wait for their turn.
+/// The number of shards that a node creates concurrently. Further callers wait for a permit.
 const CONCURRENT_MAX: usize = 32;
 
 /// How long the first attempt waits for its bootstrap node, at least. Each further attempt waits twice as
@@ -56,6 +56,8 @@ pub struct Creation {
 /// The attempts that are in progress on this node.
 pub(in crate::cluster) struct Attempts {
     permits: Semaphore,
+    /// The set and name of each [`Turn`], with a channel that closes when the turn ends.
+    turns: Mutex<HashMap<(GroupName, String), watch::Sender<()>>>,
     /// The seed of each attempt, by its token.
     seeds: Mutex<HashMap<u64, Option<Seed>>>,
 }
@@ -64,8 +66,24 @@ impl Attempts {
     pub(in crate::cluster) fn new() -> Self {
         Self {
             permits: Semaphore::new(CONCURRENT_MAX),
+            turns: Mutex::default(),
             seeds: Mutex::default(),
         }
+    }
+
+    /// Takes the turn to create the shard `name` in `set`. If another caller has it, returns a channel
+    /// that closes when that caller is done.
+    fn take_turn(&self, set: &GroupName, name: &str) -> Result<Turn<'_>, watch::Receiver<()>> {
+        let key = (set.clone(), name.to_owned());
+        let mut turns = lock(&self.turns);
+        if let Some(turn) = turns.get(&key) {
+            return Err(turn.subscribe());
+        }
+        turns.insert(key.clone(), watch::Sender::default());
+        Ok(Turn {
+            attempts: self,
+            key,
+        })
     }
 
     pub(super) fn is_running(&self, attempt: Attempt) -> bool {
@@ -82,6 +100,19 @@ impl Attempts {
         let shard = state.named.pending().get(&named_number(id)?)?;
         let seed = lock(&self.seeds).get(&shard.attempt.token)?.clone()?;
         Some((seed, &shard.record.voters))
+    }
+}
+
+/// Makes this node's other callers with the same name wait until it is dropped. Each of them would
+/// otherwise bootstrap a group, although only one group can get the name.
+struct Turn<'a> {
+    attempts: &'a Attempts,
+    key: (GroupName, String),
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        lock(&self.attempts.turns).remove(&self.key);
     }
 }
 
@@ -121,6 +152,8 @@ impl Drop for Running<'_> {
 enum Setback {
     #[error("this node is busy with other new shards; try again")]
     Busy,
+    #[error("another call on this node is still creating it; try again")]
+    Concurrent,
     #[error(
         "the cluster has not switched to protocol version {NAMED_SINCE}; upgrade all nodes, and run \
          `quicraft upgrade activate`"
@@ -201,9 +234,23 @@ impl Creator {
     async fn run(&mut self) -> Result<Creation, ClusterError> {
         let cluster = &Arc::clone(&self.cluster);
         drop(cluster.current_state(self.deadline).await?);
-        if let Some(existing) = self.outcome(None) {
-            return Ok(existing);
-        }
+        let _turn = loop {
+            if let Some(existing) = self.outcome(None) {
+                return Ok(existing);
+            }
+            // The copy of a seed can take longer than another caller would wait.
+            if self.seed.is_some() {
+                break None;
+            }
+            let mut other_turn = match cluster.attempts.take_turn(&self.set, &self.name) {
+                Ok(turn) => break Some(turn),
+                Err(other_turn) => other_turn,
+            };
+            let ended = timeout_at(self.deadline, other_turn.changed()).await;
+            if ended.is_err() {
+                return Err(self.not_created(Setback::Concurrent));
+            }
+        };
         await_second_copy(cluster, self.deadline).await?;
         let Ok(_permit) = timeout_at(self.deadline, cluster.attempts.permits.acquire()).await
         else {
