@@ -392,8 +392,9 @@ impl Monitor {
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = previous.formed_at.filter(|at| at.elapsed() < interval);
         // Stop at the first pending group if the node is unready and impaired. One pending group
-        // that other nodes serve is enough to keep the node from becoming ready.
-        let is_brief = !previous.was_ready && previous.is_impaired;
+        // that other nodes serve is enough to keep the node from becoming ready. A group that
+        // cannot be opened must be reported in any case.
+        let is_brief = !previous.was_ready && previous.is_impaired && !local.peers.has_unopened();
         let pending = if gathered.of_node.is_none() && formed_at.is_none() {
             pending_groups(&self.directory, &is_exempt, is_brief)
         } else {

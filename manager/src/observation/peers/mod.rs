@@ -160,6 +160,11 @@ impl Peers {
         lock(&self.state).unopened.contains(&id)
     }
 
+    /// Returns whether this node's latest attempt to open any of its groups has failed.
+    pub(crate) fn has_unopened(&self) -> bool {
+        !lock(&self.state).unopened.is_empty()
+    }
+
     /// Records whether this node's latest attempt to open the group `id` has failed.
     pub(crate) fn record_opening(&self, id: u64, has_failed: bool) {
         let mut state = lock(&self.state);
