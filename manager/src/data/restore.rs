@@ -35,10 +35,11 @@ pub enum RestoreOutcome {
         /// The node that has the most recent log.
         node: u64,
     },
-    /// The node with the most recent log is no longer available. Once `finish_restore` has returned
-    /// this outcome, calling it again gives up the writes that only that node holds.
+    /// A node is no longer available, although its log was the most recent one, had
+    /// [diverged](Self::Diverged), or could not be read. Once `finish_restore` has returned this outcome,
+    /// calling it again gives up the writes that only that node holds.
     AwaitsSource {
-        /// The node that has the most recent log, or `None` if that is the group's former leader.
+        /// The unavailable node, or `None` if it is the group's former leader.
         node: Option<u64>,
     },
     /// A running node may have a more recent log, but has not described it.
@@ -46,7 +47,8 @@ pub enum RestoreOutcome {
         /// The node that has not responded.
         node: u64,
     },
-    /// Two voters have committed different entries. The group waits until only one is connected.
+    /// Two voters have committed different entries. The group waits until one of them has been stopped
+    /// and [given up](Self::AwaitsSource).
     Diverged {
         /// The two voters, one of which may be the restored node.
         nodes: [u64; 2],
@@ -61,8 +63,7 @@ impl RestoreOutcome {
         !matches!(self, Self::Led | Self::Continues { .. })
     }
 
-    /// Returns whether the group waits for a node that has the most recent log but is no longer
-    /// available.
+    /// Returns whether the group waits for a node whose log is needed, but that is no longer available.
     pub(crate) const fn awaits_source(&self) -> bool {
         matches!(self, Self::AwaitsSource { .. })
     }
@@ -93,14 +94,14 @@ impl fmt::Display for RestoreOutcome {
                     None => f.write_str("waiting for the former leader")?,
                 }
                 f.write_str(
-                    ", which has the most recent log; start it, or run `quicraft finish-restore` \
-                     again to give up the writes that only it holds",
+                    ", which may have writes that this node lacks; start it, or run \
+                     `quicraft finish-restore` again to give up the writes that only it holds",
                 )
             }
             Self::AwaitsResponse { node } => write!(
                 f,
-                "waiting for node {node} to describe its log; if this lasts, see its status, or \
-                 stop that node to give up the writes that only it holds"
+                "waiting for node {node} to describe its log; if this lasts, see its status; to \
+                 give up the writes that only it holds, stop it and repeat the command"
             ),
             Self::Diverged {
                 nodes: [one, other],

@@ -17,8 +17,10 @@ pub(crate) enum Finding<L> {
     Absent,
     /// The node has no running replica that votes, and is not about to start one.
     NoVoter,
-    /// The node is running, but refuses this node or has not described its replica.
+    /// The node is running, but refuses this node or has not responded.
     Silent,
+    /// The node has a replica, but cannot describe it at the moment.
+    Pending,
     Voter(Replica<L>),
 }
 
@@ -38,14 +40,70 @@ pub(crate) struct Permission<L> {
     pub(crate) may_campaign: bool,
 }
 
-/// The last entry of the most recent log that a restored replica has seen. It is remembered until
-/// the operator gives that log up.
+/// The logs that a restored replica has seen on other nodes. They are remembered until the operator
+/// gives them up, because a node that crashes or is being fixed looks like one that was stopped for good.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting<L> {
-    pub(crate) last: L,
+pub(crate) struct Seen<L> {
+    newest: Option<Sighting<L>>,
+    /// The nodes that were reported to have committed different writes.
+    diverged: BTreeSet<u64>,
+    /// The nodes whose latest response was [`Finding::Pending`].
+    undescribed: BTreeSet<u64>,
+}
+
+impl<L> Seen<L> {
+    pub(crate) const fn nothing() -> Self {
+        Self {
+            newest: None,
+            diverged: BTreeSet::new(),
+            undescribed: BTreeSet::new(),
+        }
+    }
+
+    /// Returns what is known once a leader has reported that its log reaches `last`.
+    pub(crate) fn on_leader(last: L) -> Self {
+        Self {
+            newest: Some(Sighting { last, node: None }),
+            ..Self::nothing()
+        }
+    }
+
+    /// Forgets the log of `node`, or that of the former leader if it is `None`.
+    pub(crate) fn give_up(&mut self, node: Option<u64>) {
+        self.newest.take_if(|newest| newest.node == node);
+        if let Some(node) = node {
+            self.diverged.remove(&node);
+            self.undescribed.remove(&node);
+        }
+    }
+
+    fn record_responses(&mut self, findings: &BTreeMap<u64, Finding<L>>) {
+        for (&node, finding) in findings {
+            match finding {
+                Finding::Pending => {
+                    self.undescribed.insert(node);
+                }
+                Finding::Voter(_) | Finding::NoVoter => {
+                    self.undescribed.remove(&node);
+                }
+                Finding::Absent | Finding::Silent => {}
+            }
+        }
+    }
+
+    fn record_divergence(&mut self, nodes: [u64; 2]) -> RestoreOutcome {
+        self.diverged.extend(nodes);
+        RestoreOutcome::Diverged { nodes }
+    }
+}
+
+/// The last entry of the most recent log.
+#[derive(Clone, Debug)]
+struct Sighting<L> {
+    last: L,
     /// The node that has the log. This is `None` if the log was reported by a leader, because that
     /// report has no node ID.
-    pub(crate) node: Option<u64>,
+    node: Option<u64>,
 }
 
 /// Records that a replica committed entries on its outdated copy, before the restore was detected.
@@ -66,48 +124,54 @@ impl<L: Ord> Branch<L> {
     }
 }
 
-/// Returns the outcome for the replica `own` on the node `me`, and updates the most recent log that it
-/// has `seen`. Without a permission, the replica neither votes nor starts elections.
+/// Returns the outcome for the replica `own` on the node `me`, and updates the logs that it has
+/// `seen`. Without a permission, the replica neither votes nor starts elections.
 pub(crate) fn decide<L: Ord + Clone>(
     me: u64,
     own: &Replica<L>,
     branch: Option<&Branch<L>>,
     findings: &BTreeMap<u64, Finding<L>>,
-    seen: &mut Option<Sighting<L>>,
+    seen: &mut Seen<L>,
 ) -> (RestoreOutcome, Option<Permission<L>>) {
+    seen.record_responses(findings);
     let mut source = me;
     let mut newest = own;
     for (&node, finding) in findings {
         match finding {
-            Finding::Silent => return (RestoreOutcome::AwaitsResponse { node }, None),
+            Finding::Silent | Finding::Pending => {
+                return (RestoreOutcome::AwaitsResponse { node }, None);
+            }
             Finding::Voter(replica)
                 if branch.is_some_and(|branch| branch.conflicts_with(node, replica)) =>
             {
-                return (RestoreOutcome::Diverged { nodes: [me, node] }, None);
+                return (seen.record_divergence([me, node]), None);
             }
             Finding::Voter(replica) => match replica.history.compare(&newest.history) {
                 Recency::Newer => {
                     source = node;
                     newest = replica;
                 }
-                Recency::Diverged => {
-                    return (
-                        RestoreOutcome::Diverged {
-                            nodes: [source, node],
-                        },
-                        None,
-                    );
-                }
+                Recency::Diverged => return (seen.record_divergence([source, node]), None),
                 Recency::Older | Recency::Same => {}
             },
             Finding::Absent | Finding::NoVoter => {}
         }
     }
 
+    let is_gone =
+        |node: &u64| *node != me && !matches!(findings.get(node), Some(Finding::Voter(_)));
+    if let Some(node) = seen
+        .diverged
+        .union(&seen.undescribed)
+        .copied()
+        .find(is_gone)
+    {
+        return (RestoreOutcome::AwaitsSource { node: Some(node) }, None);
+    }
+
     let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
-    // Keep waiting for a more recent log that was seen earlier. The operator has been told that
-    // this log survives, so a short outage of its node must not lose it.
-    if let Some(seen) = seen.as_ref()
+    // The operator has been told that the most recent log survives.
+    if let Some(seen) = &seen.newest
         && last.as_ref().is_none_or(|last| seen.last > *last)
     {
         let permission = Permission {
@@ -119,7 +183,7 @@ pub(crate) fn decide<L: Ord + Clone>(
             Some(permission),
         );
     }
-    *seen = last.clone().map(|last| Sighting {
+    seen.newest = last.clone().map(|last| Sighting {
         last,
         node: Some(source),
     });
@@ -167,7 +231,7 @@ mod tests {
             &replica(OWN, false),
             None,
             &[(1, first), (3, third)].into(),
-            &mut None,
+            &mut Seen::nothing(),
         )
     }
 
@@ -201,7 +265,7 @@ mod tests {
     #[test]
     fn replica_waits_for_the_most_recent_voter_that_it_has_seen() {
         let own = replica(OWN, false);
-        let mut seen = None;
+        let mut seen = Seen::nothing();
         decide(2, &own, None, &[(1, voter(NEWER))].into(), &mut seen);
         assert_eq!(
             decide(2, &own, None, &[(1, Finding::Absent)].into(), &mut seen),
@@ -213,6 +277,52 @@ mod tests {
     }
 
     #[test]
+    fn replica_waits_for_either_history_that_it_has_seen() {
+        let own = replica(OWN, false);
+        for absent in [1, 3] {
+            let mut seen = Seen::nothing();
+            let mut findings = BTreeMap::from([(1, voter(NEWER)), (3, voter((3, 50)))]);
+            assert_eq!(
+                decide(2, &own, None, &findings, &mut seen),
+                (RestoreOutcome::Diverged { nodes: [1, 3] }, None)
+            );
+            findings.insert(absent, Finding::Absent);
+            assert_eq!(
+                decide(2, &own, None, &findings, &mut seen),
+                (RestoreOutcome::AwaitsSource { node: Some(absent) }, None)
+            );
+        }
+    }
+
+    #[test]
+    fn operator_gives_up_one_node_at_a_time() {
+        let own = replica(OWN, false);
+        let mut seen = Seen::nothing();
+        let pending = [(1, Finding::Pending), (3, Finding::Pending)].into();
+        decide(2, &own, None, &pending, &mut seen);
+        let absent = [(1, Finding::Absent), (3, Finding::Absent)].into();
+        for node in [Some(1), Some(3)] {
+            assert_eq!(
+                decide(2, &own, None, &absent, &mut seen),
+                (RestoreOutcome::AwaitsSource { node }, None)
+            );
+            seen.give_up(node);
+        }
+        assert!(!decide(2, &own, None, &absent, &mut seen).0.is_blocked());
+    }
+
+    #[test]
+    fn node_that_has_described_an_older_log_is_no_longer_awaited() {
+        let own = replica(OWN, false);
+        let mut seen = Seen::nothing();
+        let is_blocked = [Finding::Pending, voter((2, 5)), Finding::Absent].map(|finding| {
+            let (outcome, _) = decide(2, &own, None, &[(1, finding)].into(), &mut seen);
+            outcome.is_blocked()
+        });
+        assert_eq!(is_blocked, [true, false, false]);
+    }
+
+    #[test]
     fn branch_conflicts_with_an_outsider_that_has_continued_the_copy() {
         const COPY: Id = (1, 5);
         let branch = Branch {
@@ -221,7 +331,14 @@ mod tests {
         };
         let outcome = |node, finding| {
             let findings = [(node, finding)].into();
-            decide(2, &replica(OWN, false), Some(&branch), &findings, &mut None).0
+            decide(
+                2,
+                &replica(OWN, false),
+                Some(&branch),
+                &findings,
+                &mut Seen::nothing(),
+            )
+            .0
         };
         // None of these IDs contradicts this replica's.
         for last in [(1, 6), OWN, NEWER, (3, 110)] {

@@ -169,6 +169,56 @@ async fn voter_with_the_most_recent_log_is_given_up_only_by_a_request_after_a_wa
     }
 }
 
+/// Protocol rule M20: a replica that cannot be opened still holds its writes.
+#[tokio::test(start_paused = true)]
+async fn connected_voter_that_cannot_open_its_replica_is_reported_and_awaited() {
+    let mut cluster = restored_majority(Timing::Adaptive).await;
+    cluster.crash(1);
+    cluster.start(1);
+    cluster.node(1).opened.refuse(&orders(0));
+    cluster.initialize(1).await;
+    forget(&cluster, &[1, 2, 3]).await;
+    let cannot_open = |reason: &Reason| matches!(reason, Reason::CannotOpen { .. });
+    until!(cluster.manager(1).health().reasons.iter().any(cannot_open));
+
+    let (second, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
+    assert_eq!(second, RestoreOutcome::AwaitsResponse { node: 1 });
+
+    // The operator stops the node to fix it.
+    cluster.crash(1);
+    sleep(20 * SECOND).await;
+    cluster.try_write(2, "too early").await.unwrap_err();
+    cluster.begin(1).await;
+    assert_nothing_is_lost(&cluster).await;
+}
+
+/// Protocol rule M20: node 3 cannot join before the meta group has a leader again.
+#[tokio::test(start_paused = true)]
+async fn node_that_was_interrupted_while_joining_is_not_awaited() {
+    let mut cluster = ManagedCluster::new(ManagedSpec::new(1..=3, 1));
+    cluster.begin_all(&[1, 2, 3]).await;
+    cluster.set_round_trip(1, 3, 200 * MS);
+    cluster.set_round_trip(2, 3, 200 * MS);
+    until!(cluster.node(3).transport.cluster_uid() != 0);
+    cluster.crash(3);
+    until!(cluster.standing(1, 2) == Some(NodeStanding::Member));
+
+    cluster.crash(2);
+    let backup = cluster.host(2).back_up();
+    cluster.begin(2).await;
+    until!(is_linked(&cluster, 1, 2));
+    cluster.crash(2);
+    cluster.host(2).restore(&backup);
+    cluster.begin(2).await;
+    until!(restore_state(&cluster, 2) == RestoreState::Behind);
+    sleep(20 * SECOND).await;
+
+    cluster.begin(3).await;
+    forget(&cluster, &[1, 2, 3]).await;
+    finish(&cluster, 2).await;
+    cluster.all_formed().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn restore_is_not_finished_on_a_node_that_is_healthy_or_still_refused() {
     let cluster = restored_majority(Timing::Adaptive).await;
@@ -240,7 +290,13 @@ async fn writes_of_an_undetected_restore_wait_for_the_operator_to_choose_a_histo
         assert_eq!(third, RestoreOutcome::Diverged { nodes: [3, 1] });
         cluster.try_write(2, "too early").await.unwrap_err();
 
+        // An outage is no choice, until the operator has confirmed it.
         cluster.crash(1);
+        sleep(20 * SECOND).await;
+        cluster.try_write(2, "too early").await.unwrap_err();
+        let (warning, _) = join!(finish(&cluster, 2), finish(&cluster, 3));
+        assert_eq!(warning, RestoreOutcome::AwaitsSource { node: Some(1) });
+        join!(finish(&cluster, 2), finish(&cluster, 3));
         until!(cluster.try_write(2, "later").await.is_ok());
         until!(count(&cluster, 2, "later") > 0);
         assert_eq!(count(&cluster, 2, "on the copies"), 2 * LOST_WRITES);

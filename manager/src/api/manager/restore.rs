@@ -16,8 +16,8 @@ impl RaftManager {
     /// first. The decision lasts until the node has caught up, even if it restarts.
     ///
     /// Returns once every group has decided how it proceeds, or at `deadline`. The call can be
-    /// repeated to see the current outcomes. A repeated call also gives up on the voters that have
-    /// disconnected in the meantime.
+    /// repeated to see the current outcomes. It also gives up on a node that the previous call has
+    /// reported as [unavailable](crate::recovery::RestoreOutcome::AwaitsSource).
     ///
     /// # Errors
     ///

@@ -17,14 +17,14 @@ use crate::data::backup::{RaftHead, decode};
 use crate::data::restore::RestoreOutcome;
 use crate::group::Returned;
 use crate::plan::repair::ReplicaState;
-use crate::plan::restore::{Branch, Finding, Replica, Sighting, decide};
+use crate::plan::restore::{Branch, Finding, Replica, Seen, decide};
 
 /// The facts that a replica keeps from one decision to the next.
 struct Election<L> {
     /// Whether the replica has moved to the much higher term in which the group continues without a
     /// majority that is known to have every committed entry.
     has_forked: bool,
-    seen: Option<Sighting<L>>,
+    seen: Seen<L>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
@@ -58,7 +58,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
         self.update_elections();
         let mut election = Election {
             has_forked: false,
-            seen: None,
+            seen: Seen::nothing(),
         };
         while !returned.has_caught_up() {
             let Ok(point) = self.ask_floor().await else {
@@ -69,10 +69,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             };
             returned.set_floor(&point);
             self.report_outcome(RestoreOutcome::Led);
-            election.seen = Some(Sighting {
-                last: point.log_id().clone(),
-                node: None,
-            });
+            election.seen = Seen::on_leader(point.log_id().clone());
             // Limit the wait, because the leader may fail before it has sent the entries.
             let reached = timeout_at(self.cluster.ask_deadline(), self.reach_floor(returned));
             let has_stopped = reached.await == Ok(false);
@@ -117,8 +114,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
             .map(|(node, holding)| (node.get(), finding::<C>(node.get(), holding)))
             .collect();
         let restore = &cluster.progress.restore;
-        if restore.take_given_up(self.group.id().get()) {
-            election.seen = None;
+        let given_up = restore.take_given_up(self.group.id().get());
+        if let Some(RestoreOutcome::AwaitsSource { node }) = given_up {
+            election.seen.give_up(node);
         }
         let (outcome, permission) =
             decide(cluster.me(), &own, branch, &findings, &mut election.seen);
@@ -185,7 +183,8 @@ fn finding<C: RaftTypeConfig>(
             None => Finding::Silent,
         },
         Ok(Holding::Nothing | Holding::Contradicted) => Finding::NoVoter,
-        Ok(Holding::Pending) | Err(Unanswered::Silent) => Finding::Silent,
+        Ok(Holding::Pending) => Finding::Pending,
+        Err(Unanswered::Silent) => Finding::Silent,
         Err(Unanswered::Absent) => Finding::Absent,
     }
 }

@@ -12,17 +12,16 @@ use super::Replicas;
 use crate::GroupName;
 use crate::cluster::Cluster;
 use crate::cluster::inspection::refusals::LinkRefusal;
-use crate::node::directory::Phase;
-use crate::observation::peers::Trouble;
 use crate::plan::repair::ReplicaState;
 use crate::requests::control::method;
 
 /// The state of a node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Holding {
-    /// The node has no replica that could run.
+    /// The node has no data of the group, or will never run it.
     Nothing,
-    /// The replica is opening or busy, so the node should be asked again.
+    /// The replica is opening, is busy, has failed or cannot be opened. It may hold writes, so the node
+    /// should be asked again.
     Pending,
     /// The replica has stopped, because its leader has contradicted its committed entries.
     Contradicted,
@@ -49,12 +48,11 @@ impl Replicas {
         if let Some(replica) = replica.filter(|replica| replica.id().get() == id) {
             return match timeout_at(cluster.reply_deadline(deadline), replica.inspect()).await {
                 Ok(Ok(state)) => Holding::Running(state),
-                Ok(Err(_)) => Holding::Nothing,
-                Err(_) => Holding::Pending,
+                Ok(Err(_)) | Err(_) => Holding::Pending,
             };
         }
-        let never_opens = matches!(*cluster.progress.phase.borrow(), Phase::Failed(_))
-            || cluster.peers().own_condition().troubles.get(&id) == Some(&Trouble::Failed)
+        let never_opens = cluster.progress.is_removed()
+            || cluster.progress.has_lost_its_disk()
             || (*name != cluster.meta_name && !self.factory.runs(name));
         if self.stores(name, id) && !never_opens {
             Holding::Pending
@@ -66,7 +64,9 @@ impl Replicas {
     /// Returns whether this node may have data of a group.
     fn stores(&self, name: &GroupName, id: u64) -> bool {
         if *name == self.cluster.meta_name {
-            return self.cluster.transport().cluster_uid() != 0;
+            // A joining node stores the cluster ID first, and queries its peers only while it has no log.
+            let is_blank = !self.cluster.progress.awaited_peers().is_empty();
+            return self.cluster.transport().cluster_uid() != 0 && !is_blank;
         }
         self.inventory.stores(id)
     }

@@ -36,12 +36,12 @@ pub(crate) struct Restore {
     ended_in: watch::Sender<Option<RestoreState>>,
     /// The IDs of the groups in which this node has caught up with the leader.
     caught_up: Mutex<BTreeSet<u64>>,
-    /// The groups for which the operator's latest request has reported that the source, the node
-    /// with the most recent log, is no longer available.
-    warned: Mutex<BTreeSet<u64>>,
-    /// The groups in which the operator has given up waiting for that source. A group is removed
-    /// from the set when it acts on that decision.
-    given_up: Mutex<BTreeSet<u64>>,
+    /// The outcomes of the operator's latest request that wait for a source, which is an unavailable
+    /// node whose log is needed.
+    warned: Mutex<BTreeMap<u64, RestoreOutcome>>,
+    /// The outcomes whose sources the operator has given up. A group is removed from the map when it
+    /// acts on that decision.
+    given_up: Mutex<BTreeMap<u64, RestoreOutcome>>,
     /// The latest decision of each group after the restore was forced, by group ID.
     pub(crate) outcomes: watch::Sender<BTreeMap<u64, RestoreOutcome>>,
 }
@@ -109,7 +109,7 @@ impl Restore {
         let mut given_up = mem::take(&mut *lock(&self.warned));
         let caught_up = lock(&self.caught_up).clone();
         self.outcomes.send_modify(|outcomes| {
-            given_up.retain(|id| outcomes.get(id).is_some_and(RestoreOutcome::awaits_source));
+            given_up.retain(|id, warning| outcomes.get(id) == Some(warning));
             outcomes.retain(|id, _| caught_up.contains(id));
         });
         *lock(&self.given_up) = given_up;
@@ -118,12 +118,12 @@ impl Restore {
     /// Records that the operator is being told the `outcome` of the group `id`.
     pub(crate) fn record_reported(&self, id: u64, outcome: &RestoreOutcome) {
         if outcome.awaits_source() {
-            lock(&self.warned).insert(id);
+            lock(&self.warned).insert(id, outcome.clone());
         }
     }
 
-    /// Returns whether the operator has given up the source of the group `id` since the last call.
-    pub(crate) fn take_given_up(&self, id: u64) -> bool {
+    /// Returns the outcome of the group `id` whose source the operator has given up since the last call.
+    pub(crate) fn take_given_up(&self, id: u64) -> Option<RestoreOutcome> {
         lock(&self.given_up).remove(&id)
     }
 
