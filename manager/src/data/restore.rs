@@ -100,8 +100,8 @@ impl fmt::Display for RestoreOutcome {
             }
             Self::AwaitsResponse { node } => write!(
                 f,
-                "waiting for node {node} to describe its log; if this lasts, see its status; to \
-                 give up the writes that only it holds, stop it and repeat the command"
+                "waiting for node {node} to describe its log; if this lasts, see its status, or \
+                 stop that node to give up the writes that only it holds"
             ),
             Self::Diverged {
                 nodes: [one, other],

@@ -77,17 +77,15 @@ impl<L> Seen<L> {
         }
     }
 
-    fn record_responses(&mut self, findings: &BTreeMap<u64, Finding<L>>) {
-        for (&node, finding) in findings {
-            match finding {
-                Finding::Pending => {
-                    self.undescribed.insert(node);
-                }
-                Finding::Voter(_) | Finding::NoVoter => {
-                    self.undescribed.remove(&node);
-                }
-                Finding::Absent | Finding::Silent => {}
+    fn record_response(&mut self, node: u64, finding: &Finding<L>) {
+        match finding {
+            Finding::Pending => {
+                self.undescribed.insert(node);
             }
+            Finding::Voter(_) | Finding::NoVoter => {
+                self.undescribed.remove(&node);
+            }
+            Finding::Absent | Finding::Silent => {}
         }
     }
 
@@ -133,47 +131,52 @@ pub(crate) fn decide<L: Ord + Clone>(
     findings: &BTreeMap<u64, Finding<L>>,
     seen: &mut Seen<L>,
 ) -> (RestoreOutcome, Option<Permission<L>>) {
-    seen.record_responses(findings);
+    // Look at every node even if one already blocks the election, so that `seen` misses none.
+    let mut obstacle = None;
     let mut source = me;
     let mut newest = own;
     for (&node, finding) in findings {
-        match finding {
-            Finding::Silent | Finding::Pending => {
-                return (RestoreOutcome::AwaitsResponse { node }, None);
-            }
+        seen.record_response(node, finding);
+        let found = match finding {
+            Finding::Silent | Finding::Pending => RestoreOutcome::AwaitsResponse { node },
             Finding::Voter(replica)
                 if branch.is_some_and(|branch| branch.conflicts_with(node, replica)) =>
             {
-                return (seen.record_divergence([me, node]), None);
+                seen.record_divergence([me, node])
             }
             Finding::Voter(replica) => match replica.history.compare(&newest.history) {
                 Recency::Newer => {
                     source = node;
                     newest = replica;
+                    continue;
                 }
-                Recency::Diverged => return (seen.record_divergence([source, node]), None),
-                Recency::Older | Recency::Same => {}
+                Recency::Diverged => seen.record_divergence([source, node]),
+                Recency::Older | Recency::Same => continue,
             },
-            Finding::Absent | Finding::NoVoter => {}
-        }
+            Finding::Absent | Finding::NoVoter => continue,
+        };
+        obstacle.get_or_insert(found);
+    }
+
+    let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
+    let lacks_newest = seen.newest.as_ref().map(|seen| &seen.last) > last.as_ref();
+    if !lacks_newest {
+        seen.newest = last.clone().map(|last| Sighting {
+            last,
+            node: Some(source),
+        });
+    }
+    if let Some(outcome) = obstacle {
+        return (outcome, None);
     }
 
     let is_gone =
         |node: &u64| *node != me && !matches!(findings.get(node), Some(Finding::Voter(_)));
-    if let Some(node) = seen
-        .diverged
-        .union(&seen.undescribed)
-        .copied()
-        .find(is_gone)
-    {
+    let mut awaited = seen.diverged.union(&seen.undescribed).copied();
+    if let Some(node) = awaited.find(is_gone) {
         return (RestoreOutcome::AwaitsSource { node: Some(node) }, None);
     }
-
-    let last = newest.history.last.as_ref().map(|entry| entry.id.clone());
-    // The operator has been told that the most recent log survives.
-    if let Some(seen) = &seen.newest
-        && last.as_ref().is_none_or(|last| seen.last > *last)
-    {
+    if lacks_newest && let Some(seen) = &seen.newest {
         let permission = Permission {
             newest: Some(seen.last.clone()),
             may_campaign: false,
@@ -183,10 +186,6 @@ pub(crate) fn decide<L: Ord + Clone>(
             Some(permission),
         );
     }
-    seen.newest = last.clone().map(|last| Sighting {
-        last,
-        node: Some(source),
-    });
 
     let others = || newest.voters.iter().copied().filter(|&node| node != me);
     let permission = Permission {
@@ -292,6 +291,19 @@ mod tests {
                 (RestoreOutcome::AwaitsSource { node: Some(absent) }, None)
             );
         }
+    }
+
+    #[test]
+    fn most_recent_log_is_remembered_while_another_node_blocks_the_election() {
+        let own = replica(OWN, false);
+        let mut seen = Seen::nothing();
+        let blocked = [(1, Finding::Pending), (3, voter(NEWER))].into();
+        decide(2, &own, None, &blocked, &mut seen);
+        let later = [(1, voter(OWN)), (3, Finding::Absent)].into();
+        assert_eq!(
+            decide(2, &own, None, &later, &mut seen).0,
+            RestoreOutcome::AwaitsSource { node: Some(3) }
+        );
     }
 
     #[test]
