@@ -290,7 +290,7 @@ async fn writes_of_an_undetected_restore_wait_for_the_operator_to_choose_a_histo
         assert_eq!(third, RestoreOutcome::Diverged { nodes: [3, 1] });
         cluster.try_write(2, "too early").await.unwrap_err();
 
-        // An outage is no choice, until the operator has confirmed it.
+        // Node 1 is not given up until the operator has confirmed that.
         cluster.crash(1);
         sleep(20 * SECOND).await;
         cluster.try_write(2, "too early").await.unwrap_err();
